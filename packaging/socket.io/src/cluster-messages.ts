@@ -1,7 +1,7 @@
 /** Messages between the servers of an application, which nodes relay without reading them. */
 
 import { decode, encode } from "@msgpack/msgpack";
-import { buffer } from "./words";
+import { buffer, copyBytes } from "./words";
 
 /** Types below 100 are those of Socket.IO's cluster adapter. A server ignores the types that it does not know. */
 export const enum MessageType {
@@ -59,7 +59,7 @@ function toPlain(value: unknown, ancestors: unknown[]): unknown {
 }
 
 function withBuffers(value: unknown): unknown {
-  if (value instanceof Uint8Array) return buffer(value);
+  if (value instanceof Uint8Array) return buffer(copyBytes(value));
   if (Array.isArray(value)) return value.map(withBuffers);
   if (value === null || typeof value !== "object" || value instanceof Date) return value;
   return Object.fromEntries(Object.entries(value).map(([key, item]) => [unescapeKey(key), withBuffers(item)]));

@@ -4,7 +4,7 @@ import type { Engine } from "./engine";
 import type { SessionKey } from "./exchange";
 import { inside } from "./internals";
 import type { Link } from "./link";
-import type { ClientRequest } from "./request";
+import { type ClientRequest, closeRequest } from "./request";
 import { buffer, type Entrant, type Opened, type Packet } from "./words";
 
 /** Options of a write, as Socket.IO gives them. */
@@ -188,6 +188,8 @@ export class Connection extends EventEmitter {
   ended(reason: string): void {
     if (this.readyState === "closed") return;
     this.readyState = "closed";
+    // An application can have removed the request.
+    if (this.request) closeRequest(this.request);
     const known = REASONS.has(reason);
     this.emit("close", known ? reason : "transport close", known ? undefined : { description: reason });
   }

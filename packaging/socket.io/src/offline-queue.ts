@@ -1,7 +1,7 @@
 import { addExitHook, removeExitHook } from "./drain";
 import { Link, type LinkContext, packetLength } from "./link";
 import { LinkGroup } from "./link-group";
-import type { ClusterMessage } from "./words";
+import { type ClusterMessage, copyAttachments, copyBytes, type Emit } from "./words";
 
 const MAX_QUEUE_BYTES = 16 << 20;
 
@@ -34,7 +34,7 @@ export class OfflineQueue {
       this.keepAlive = setTimeout(() => undefined, LINK_WAIT_MS);
       addExitHook(this.warnAtExit);
     }
-    this.messages.push(message);
+    this.messages.push(copyMessage(message));
     this.bytes += MESSAGE_OVERHEAD_BYTES + packetLength(message);
   }
 
@@ -77,4 +77,12 @@ export class OfflineQueue {
   private readonly warnAtExit = (): void => {
     console.warn(`Tidings: dropped ${this.messages.length + this.droppedCount} messages that were waiting for a link`);
   };
+}
+
+/** Returns a message that retains only the bytes with which it counts. */
+function copyMessage(message: ClusterMessage): ClusterMessage {
+  const copyEmit = <T extends Emit>(emit: T): T => ({ ...emit, p: copyAttachments(emit.p) });
+  if ("emit" in message) return { emit: copyEmit(message.emit) };
+  if ("ask" in message) return { ask: { ...message.ask, emit: copyEmit(message.ask.emit) } };
+  return "relay" in message ? { relay: { ...message.relay, body: copyBytes(message.relay.body) } } : message;
 }

@@ -1,8 +1,7 @@
 import { decode, encode } from "@msgpack/msgpack";
 import { Decoder, Encoder, type Packet as ParserPacket, PacketType } from "socket.io-parser";
 import type { Namespace } from "socket.io-stock";
-import { isWellFormed } from "./room-names";
-import { buffer, type Packet } from "./words";
+import { buffer, copyAttachments, type Packet } from "./words";
 
 /** Name of the event that wraps the output of a custom parser, which nodes cannot read. */
 const WRAPPER = "tidings:packet";
@@ -46,7 +45,7 @@ export class PacketCodec {
   /** Returns whether nodes accept an event of this name. */
   isRoutable(name: unknown): boolean {
     if (this.customParser || Number.isFinite(name)) return true;
-    return typeof name === "string" && name !== "" && Buffer.byteLength(name) <= MAX_EVENT_NAME_BYTES && isWellFormed(name);
+    return typeof name === "string" && name !== "" && Buffer.byteLength(name) <= MAX_EVENT_NAME_BYTES && name.isWellFormed();
   }
 
   /** Converts the result of `encodeForClients` for the link. */
@@ -62,9 +61,9 @@ export class PacketCodec {
     return unwrap(data) ?? this.encodeForClients({ type: PacketType.EVENT, data });
   }
 
-  /** Returns the data of a packet of the link. */
+  /** Returns the data of a packet of the link, which the recovery log may keep. */
   decode(packet: Packet): unknown[] {
-    const data = decodeWith(new Decoder(), packet);
+    const data = decodeWith(new Decoder(), copyAttachments(packet));
     const wrapped = this.customParser && unwrap(data);
     return this.customParser && wrapped ? decodeWith(new this.customParser.Decoder(), wrapped) : data;
   }

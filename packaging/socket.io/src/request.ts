@@ -1,5 +1,6 @@
 import { IncomingMessage, type ServerResponse } from "node:http";
 import type { Socket } from "node:net";
+import { Stream } from "node:stream";
 import { HELD } from "./forwarding";
 import { ORIGIN_CHECK } from "./origin";
 import type { Opened } from "./words";
@@ -28,47 +29,97 @@ export function search(url: string): string {
   return PLAIN_QUERY.test(text) ? text : new URL(`http://localhost/${text}`).search;
 }
 
+/** Stands for a TCP connection that a node has. It is far smaller than a `net.Socket`. */
+class RemoteSocket extends Stream {
+  readonly remoteFamily: string;
+  readonly readable = false;
+  readonly writable = false;
+  destroyed = false;
+
+  constructor(
+    readonly remoteAddress: string,
+    readonly encrypted: boolean,
+  ) {
+    super();
+    this.remoteFamily = remoteAddress.includes(":") ? "IPv6" : "IPv4";
+  }
+
+  destroy(): this {
+    if (!this.destroyed) process.nextTick(() => this.emit("close", false));
+    this.destroyed = true;
+    return this;
+  }
+
+  // The node has its own settings for these.
+  setTimeout(): this {
+    return this;
+  }
+
+  setNoDelay(): this {
+    return this;
+  }
+
+  setKeepAlive(): this {
+    return this;
+  }
+}
+
+/** Node's own getter reads only the headers that its parser has counted. */
+const HEADERS_DISTINCT: PropertyDescriptor = {
+  configurable: true,
+  get(this: IncomingMessage) {
+    return Object.setPrototypeOf(Object.fromEntries(distinct(this.rawHeaders)), null) as object;
+  },
+};
+
 /** What a client showed at its first request, as middlewares and handlers expect it. */
 export function request(opened: Omit<Opened, "c">): ClientRequest {
-  const socket = {
-    remoteAddress: opened.address,
-    remoteFamily: opened.address.includes(":") ? "IPv6" : "IPv4",
-    encrypted: opened.secure,
-    readable: false,
-    writable: false,
-    destroy: () => undefined,
-  };
+  const socket = new RemoteSocket(opened.address, opened.secure);
   const message = new IncomingMessage(socket as unknown as Socket) as ClientRequest;
   const url = opened.url ?? "/";
   message.method = "GET";
   message.url = url;
   message.httpVersion = "1.1";
-  message.headers = headers(opened.headers ?? []);
+  message.httpVersionMajor = message.httpVersionMinor = 1;
   message.rawHeaders = (opened.headers ?? []).flat();
+  message.headers = headers(message.rawHeaders);
+  Object.defineProperty(message, "headersDistinct", HEADERS_DISTINCT);
   message._query = query(url);
+  message.complete = true;
   message.push(null);
   return message;
+}
+
+/** Aborts the `signal` of a client that has left. A poll's request has ended with its response, and is never aborted. */
+export function closeRequest({ socket, _query }: ClientRequest): void {
+  if (socket instanceof RemoteSocket && _query.transport !== "polling") socket.destroy();
 }
 
 function query(url: string): Record<string, string> {
   return Object.fromEntries(new URLSearchParams(search(url)));
 }
 
-/** Headers as Node joins them, and as they came to the application where a node was not to believe them. */
-function headers(pairs: [string, string][]): Record<string, string> {
+/** Headers as Node joins them. */
+function headers(raw: string[]): Record<string, string> {
   const all: Record<string, string> = {};
-  const held: Record<string, string> = {};
-  for (const [name, value] of pairs) {
-    const key = name.toLowerCase();
+  for (const [name, values] of distinct(raw)) all[name] = values.join(name === "cookie" ? "; " : ", ");
+  return all;
+}
+
+/** The values of each header, as they came to the application where a node was not to believe them. */
+function distinct(raw: string[]): Map<string, string[]> {
+  const all = new Map<string, string[]>();
+  const held = new Map<string, string[]>();
+  for (let at = 0; at < raw.length; at += 2) {
+    const key = raw[at].toLowerCase();
     if (OURS.has(key)) continue;
     const [into, called] = key.startsWith(HELD) ? [held, key.slice(HELD.length)] : [all, key];
-    const glue = called === "cookie" ? "; " : ", ";
-    into[called] = called in into ? into[called] + glue + value : value;
+    into.set(called, [...(into.get(called) ?? []), raw[at + 1]]);
   }
-  for (const [name, value] of Object.entries(held)) {
+  for (const [name, values] of held) {
+    const seen = all.get(name);
     // Each proxy appends to these what it has seen itself.
-    const seen = name.startsWith("x-forwarded-") ? all[name] : undefined;
-    all[name] = seen === undefined ? (all[name] ?? value) : `${value}, ${seen}`;
+    all.set(name, seen && name.startsWith("x-forwarded-") ? [...values, ...seen] : (seen ?? values));
   }
   return all;
 }

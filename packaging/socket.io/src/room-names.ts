@@ -33,7 +33,6 @@ const MAX_KEY_BYTES = 1024;
 
 const REFERENCE = `${TYPE_MARK}reference:`;
 const EMPTY_OR_MARKED = new RegExp(`^(?:$|${APPLICATION_MARK}|${TYPE_MARK})`);
-const LONE_SURROGATE = /\p{Surrogate}/u;
 
 const processId = randomBytes(9).toString("base64url");
 const objectIds = new WeakMap<object, number>();
@@ -52,7 +51,7 @@ export interface Target {
  */
 export function encodeRoom(room: unknown): string {
   if (typeof room === "string") {
-    const isPlain = (!EMPTY_OR_MARKED.test(room) || room.startsWith(REFERENCE)) && isWellFormed(room);
+    const isPlain = (!EMPTY_OR_MARKED.test(room) || room.startsWith(REFERENCE)) && room.isWellFormed();
     return isPlain ? room : `${TYPE_MARK}string:${JSON.stringify(room)}`;
   }
   if (typeof room === "symbol" || room === Object(room)) return `${REFERENCE}${processId}:${referenceId(room as object)}`;
@@ -81,11 +80,6 @@ export function decodeRoom(text: string): Room {
     // A backend has chosen the name.
   }
   return text;
-}
-
-/** Returns whether a string survives encoding as UTF-8. */
-export function isWellFormed(text: string): boolean {
-  return !LONE_SURROGATE.test(text);
 }
 
 /** Maps an application's rooms to keys: their names on the nodes, where other applications have rooms too. */

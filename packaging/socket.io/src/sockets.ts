@@ -5,7 +5,7 @@ import { LinkAdapter } from "./adapter";
 import { Connection } from "./connection";
 import { inside, type InsideClient, type SocketClass } from "./internals";
 import type { SavedSession } from "./recovery";
-import type { Entrant } from "./words";
+import { buffer, copyBytes, type Entrant } from "./words";
 
 /** How soon `socket.data` is kept after something came from its client, in milliseconds. */
 const KEEP = 100;
@@ -70,7 +70,7 @@ export function adopt(nsp: Namespace): void {
 /** A client that another server had, or that Tidings has recovered. */
 function earlier(entrant: Entrant): Session | undefined {
   if (!entrant.resumed && !entrant.recovered) return undefined;
-  const data = entrant.data ? decode(entrant.data) : {};
+  const data = entrant.data ? decode(buffer(copyBytes(entrant.data))) : {};
   return { sid: entrant.sid, pid: "", rooms: [], data, missedPackets: [] };
 }
 
@@ -111,7 +111,7 @@ export class Keeper {
     if (!before && Object.keys((socket.data as object | undefined) ?? {}).length === 0) return;
     let data: Buffer;
     try {
-      data = Buffer.from(encode(socket.data, { ignoreUndefined: true }));
+      data = buffer(copyBytes(encode(socket.data, { ignoreUndefined: true })));
     } catch {
       // It holds what cannot be written down, such as a function: the next server begins without.
       return;

@@ -45,8 +45,8 @@ export class Subscriptions {
     const { primary, isStarting } = this.links;
     if (!this.isActive || (!primary && !isStarting)) return this.confirmation?.resolve();
     if (!this.confirmation) {
-      let resolve!: () => void;
-      const done = new Promise<void>((it) => (resolve = it)).then(() => {
+      const { promise, resolve } = Promise.withResolvers<void>();
+      const done = promise.then(() => {
         clearTimeout(timer);
         this.confirmation = undefined;
       });

@@ -1,7 +1,7 @@
 import { type Link, packetLength } from "./link";
 import { mayBeRecoverable } from "./link-order";
 import type { ChangeBatch } from "./unconfirmed-changes";
-import type { ClusterMessage, Emit } from "./words";
+import { type ClusterMessage, copyAttachments, type Emit } from "./words";
 
 /** Limit on the emits that are kept. Further ones are still sent, but cannot be resent. */
 const MAX_KEPT_BYTES = 16 << 20;
@@ -53,7 +53,8 @@ export class UnconfirmedEmits {
     const fits = this.bytes < MAX_KEPT_BYTES;
     const bytes = fits ? EMIT_OVERHEAD_BYTES + packetLength(message) + totalLength(emit.rooms) + totalLength(emit.except) : 0;
     const follows = link.changes?.findRestricting(emit);
-    this.entries.set(id, { emit: fits ? copyAttachments(emit) : undefined, room: emit.rooms[0], bytes, sentAt: performance.now(), follows, link });
+    const kept = fits ? { ...emit, p: copyAttachments(emit.p) } : undefined;
+    this.entries.set(id, { emit: kept, room: emit.rooms[0], bytes, sentAt: performance.now(), follows, link });
     this.bytes += bytes;
     return { emit: { ...emit, id } };
   }
@@ -128,12 +129,6 @@ export class UnconfirmedEmits {
     this.bytes -= entry.bytes;
     if (this.entries.size === 0) for (const end of this.waiters) end();
   }
-}
-
-/** The application may reuse its buffers before a resend. */
-function copyAttachments(emit: Emit): Emit {
-  const [text, ...attachments] = emit.p;
-  return attachments.length === 0 ? emit : { ...emit, p: [text, ...attachments.map((it) => Buffer.from(it))] };
 }
 
 function totalLength(names: string[]): number {

@@ -120,5 +120,5 @@ function put(bytes: Buffer, at: number, value: number): void {
 }
 
 function bytesOf(text: string): Buffer {
-  return Buffer.from(text, "latin1");
+  return Buffer.alloc(text.length, text, "latin1");
 }

@@ -207,3 +207,15 @@ export const ADAPTER_PATH = "adapter";
 export function buffer(bytes: Uint8Array): Buffer {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
+
+/** Copies bytes for keeping. A slice, even from `Buffer.from`, would retain a block of 64 KiB. */
+export function copyBytes(bytes: ArrayBufferView): Uint8Array {
+  return new Uint8Array(bytes.buffer, bytes.byteOffset, bytes.byteLength).slice();
+}
+
+/** Returns a packet that shares no memory with the application's buffers, or with the link's. */
+export function copyAttachments(packet: Packet): Packet {
+  if (packet.length === 1) return packet;
+  const [text, ...attachments] = packet;
+  return [text, ...attachments.map(copyBytes)];
+}
