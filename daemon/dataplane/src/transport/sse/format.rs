@@ -14,6 +14,9 @@ use crate::event::{EventAuthor, SseFields};
 /// Start of the types of the node's own events in the raw format.
 const NODE_TYPE_PREFIX: &str = "tidings:";
 
+/// The type of an event that has no `event` line. htmx 4 inserts only events without that line.
+const DEFAULT_TYPE: &str = "message";
+
 /// The way in which a stream shows an event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SseFormat {
@@ -58,9 +61,8 @@ impl SseFormat {
                 content: Content::Json { end: args.len() },
             };
         }
-        out.extend_from_slice(b"event: ");
-        write_type(event, out);
-        out.extend_from_slice(b"\ndata: ");
+        write_type_line(event, out);
+        out.extend_from_slice(b"data: ");
         let at = args.len() - args.trim_ascii_start().len();
         if args.get(at) == Some(&b'"') {
             return DataCursor {
@@ -145,7 +147,7 @@ impl DataCursor {
 
 /// Writes an event's name as its type. Percent-encodes what would end the line, or make an
 /// application's event pass for the node's.
-fn write_type(event: &SseFields<'_>, out: &mut Vec<u8>) {
+fn write_type_line(event: &SseFields<'_>, out: &mut Vec<u8>) {
     // A linked server's event may have a number for its name.
     let name = serde_json::from_slice::<String>(event.name);
     let name = name.map_or_else(|_| String::from_utf8_lossy(event.name), Cow::Owned);
@@ -154,6 +156,10 @@ fn write_type(event: &SseFields<'_>, out: &mut Vec<u8>) {
         (_, Some(rest)) => format!("tidings%3A{rest}").into(),
         (_, None) => name,
     };
+    if name == DEFAULT_TYPE {
+        return;
+    }
+    out.extend_from_slice(b"event: ");
     for byte in name.bytes() {
         match byte {
             b'\n' => out.extend_from_slice(b"%0A"),
@@ -161,6 +167,7 @@ fn write_type(event: &SseFields<'_>, out: &mut Vec<u8>) {
             _ => out.push(byte),
         }
     }
+    out.push(b'\n');
 }
 
 /// Decodes a part of a JSON string, and starts a `data` field at each line break. Returns where it
@@ -283,8 +290,9 @@ mod tests {
             cursor = rest.write_step(event.args, step_bytes, &mut out);
         }
         let text = String::from_utf8(out).unwrap();
-        let mut lines = text.split(['\r', '\n']);
-        let kind = lines.next().unwrap().strip_prefix("event: ").unwrap();
+        let mut lines = text.split(['\r', '\n']).peekable();
+        let type_line = lines.next_if(|it| it.starts_with("event: "));
+        let kind = type_line.map_or("", |it| &it["event: ".len()..]);
         let data: Vec<_> = lines.map(|it| it.strip_prefix("data: ").unwrap()).collect();
         (kind.to_owned(), data.join("\n"))
     }
@@ -304,6 +312,12 @@ mod tests {
         ] {
             assert_eq!(raw_round_trip("e", args, 1).1, data, "{args}");
         }
+    }
+
+    #[test]
+    fn raw_message_has_no_type() {
+        let (kind, data) = raw_round_trip("message", r#""<li>""#, 1);
+        assert_eq!((&*kind, &*data), ("", "<li>"));
     }
 
     #[test]
