@@ -33,12 +33,15 @@ def serve(stack: ExitStack) -> str:
         return f"port {port} is taken; set the environment variable PORT"
     origin = f"http://127.0.0.1:{port}"
     # Cookies ignore ports, so on one machine the page can reach the node without a proxy.
-    node = stack.enter_context(run_node(TIDINGS_AUTH__FORWARD__URL=f"{origin}/api/me", TIDINGS_HTTP__ORIGINS=origin))
-    os.environ.update(TIDINGS_URL=node.api_url, TIDINGS_API_KEY=node.api_key, BOARD_NODE_ORIGIN=node.public_url)
+    origins = f"{origin},http://localhost:{port}"
+    node = stack.enter_context(run_node(TIDINGS_AUTH__FORWARD__URL=f"{origin}/api/me", TIDINGS_HTTP__ORIGINS=origins))
+    node_port = node.public_url.rpartition(":")[2]
+    os.environ.update(TIDINGS_URL=node.api_url, TIDINGS_API_KEY=node.api_key, BOARD_NODE_PORT=node_port)
     for command in ("migrate", "seed"):
         subprocess.run([*MANAGE, command, "--verbosity=0"], check=True)
     relay = stack.enter_context(run_process([*MANAGE, "relay"]))
-    web = stack.enter_context(run_process([*MANAGE, "runserver", "--noreload", str(port)], stdout=subprocess.DEVNULL))
+    runserver = [*MANAGE, "runserver", "--noreload", "--insecure", str(port)]  # --insecure serves the static files
+    web = stack.enter_context(run_process(runserver, stdout=subprocess.DEVNULL))
     wait_until(web, lambda: is_listening(port))
     print(f"Open {origin}/ and log in as ann or bob, with the password tidings", flush=True)
     while relay.poll() is None and web.poll() is None:

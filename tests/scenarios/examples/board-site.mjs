@@ -122,7 +122,7 @@ export class Site {
   }
 
   async startWeb() {
-    this.processes.web ??= start(PYTHON, ["manage.py", "runserver", "--noreload", this.webAddress], this.env);
+    this.processes.web ??= start(PYTHON, ["manage.py", "runserver", "--noreload", "--insecure", this.webAddress], this.env);
     await untilListening(this.node.host, WEB_PORT);
   }
 

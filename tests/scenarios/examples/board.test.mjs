@@ -32,10 +32,15 @@ async function logIn(name, baseURL = site.url) {
   // Records what each stream receives, whatever the page does with it.
   await context.addInitScript(() => {
     window.received = [];
+    // htmx 4 reads its streams with `fetch`.
+    addEventListener("htmx:sse:before:message", ({ detail: { message } }) => {
+      window.received.push({ type: message.event || "message", data: message.data });
+    });
+    addEventListener("htmx:sse:error", ({ detail }) => detail.status && window.received.push({ type: "closed" }));
     window.EventSource = class extends EventSource {
       constructor(...args) {
         super(...args);
-        for (const type of ["added", "changed", "message", "tidings:reload"]) {
+        for (const type of ["changed", "message", "tidings:reload"]) {
           this.addEventListener(type, ({ data }) => window.received.push({ type, data }));
         }
         this.addEventListener("error", () => this.readyState === this.CLOSED && window.received.push({ type: "closed" }));
@@ -60,6 +65,7 @@ async function post(path, form = {}) {
   return ann.request.post(path, { form, headers: { origin: site.url, "x-csrftoken": value }, maxRedirects: 0 });
 }
 
+const bobsId = () => site.sql("SELECT id FROM auth_user WHERE username = 'bob'")[0];
 const received = (page, type) => page.evaluate((type) => window.received.filter((it) => it.type === type), type);
 const untilReceived = (page, type, count = 1) =>
   until(`${count} of ${type} arrive`, async () => (await received(page, type)).length >= count, TIMEOUT_MS);
@@ -115,7 +121,7 @@ class Project {
   }
 
   removeBob() {
-    return post(`${this.path}members/${site.sql("SELECT id FROM auth_user WHERE username = 'bob'")}/remove/`);
+    return post(`${this.path}members/${bobsId()}/remove/`);
   }
 
   /** Returns the SQL for an outbox row. `html` is an SQL expression. */
@@ -124,7 +130,7 @@ class Project {
   }
 
   /** Returns the SQL for a new task and its event, which has `{}` in place of the task's element. */
-  insert(title, event = "added", template = "{}") {
+  insert(title, event = "message", template = "{}") {
     const element = `'<li id="task-' || currval('board_task_id_seq') || '"><span>${title}</span></li>'`;
     return `INSERT INTO board_task (project_id, title) VALUES (${this.id}, '${title}'); ${this.row(event, `replace('${template}', '{}', ${element})`)}`;
   }
@@ -163,17 +169,21 @@ check("one command starts the example without a proxy, and Ctrl+C leaves nothing
   const child = start(RUN, ["board"], { TIDINGS_BINARY, PORT });
   defer(() => child.kill());
   const [, url] = await untilPrinted(child, /Open (\S+)/);
-  const context = await logIn("ann", url);
-  const page = await context.newPage();
-  await page.goto("/");
-  await page.click("text=Apollo");
-  await untilLive(page);
-  await page.fill("[name=title]", "Launch");
-  await page.click("text=Add");
-  await untilReceived(page, "added");
-  await waitForTexts(page, "#tasks span", "Launch");
-  if (process.env.SCREENSHOTS) await page.screenshot({ path: join(process.env.SCREENSHOTS, "board.png") });
-  await context.close();
+  const titles = [];
+  for (const host of ["127.0.0.1", "localhost"]) {
+    const context = await logIn("ann", url.replace("127.0.0.1", host));
+    const page = await context.newPage();
+    await page.goto("/");
+    await page.click("text=Apollo");
+    await untilLive(page);
+    titles.push(`Launch at ${host}`);
+    await page.fill("[name=title]", titles.at(-1));
+    await page.click("text=Add");
+    await untilReceived(page, "message");
+    await waitForTexts(page, "#tasks span", ...titles);
+    if (process.env.SCREENSHOTS) await page.screenshot({ path: join(process.env.SCREENSHOTS, "board.png") });
+    await context.close();
+  }
   const children = readFileSync(`/proc/${child.pid}/task/${child.pid}/children`, "utf8").trim().split(" ");
   assert.equal(children.length, 4);
   child.kill("SIGINT");
@@ -182,7 +192,7 @@ check("one command starts the example without a proxy, and Ctrl+C leaves nothing
 });
 
 check("the application keeps /events, /auth/ and /health", async () => {
-  for (const path of ["/events", "/auth/login", "/health"]) assert.match(await (await ann.request.get(path)).text(), /board\.urls/);
+  for (const path of ["/events", "/auth/login", "/health"]) assert.match(await (await ann.request.get(path)).text(), /See your projects/);
 });
 
 check("a new project is live at once, and a title with HTML stays text", async (defer) => {
@@ -191,7 +201,7 @@ check("a new project is live at once, and a title with HTML stays text", async (
   const title = `</span><img src=x onerror="window.ran = true"><b>&amp;</b>`;
   await writer.fill("[name=title]", title);
   await writer.click("text=Add");
-  await untilReceived(reader, "added");
+  await untilReceived(reader, "message");
   for (const page of [writer, reader]) await project.expect(page, title);
   await writer.reload();
   await untilLive(writer);
@@ -203,6 +213,64 @@ check("a new project is live at once, and a title with HTML stays text", async (
   await reader.click("text=Delete");
   await untilReceived(writer, "changed");
   for (const page of [writer, reader]) await project.expect(page);
+});
+
+check("titles that are typed before the response arrives are saved whole", async (defer) => {
+  const project = await Project.create(defer);
+  const page = await project.open();
+  const added = await holdResponse(page, `${project.list}add/`);
+  await page.getByLabel("New task").pressSequentially("one\ntwo\nthree\nfo");
+  await added.untilRead();
+  added.release();
+  await waitForTexts(page, "#tasks span", "one", "two", "three");
+  await page.keyboard.type("ur\n");
+  await untilReceived(page, "message", 4);
+  await project.expect(page, "one", "two", "three", "four");
+
+  // The list changes between the two clicks of a double click.
+  await page.click("text=Delete");
+  await waitForTexts(page, "#tasks span", "two", "three", "four");
+  for (const action of ["down", "up"]) await page.mouse[action]({ clickCount: 2 });
+  await page.getByLabel("New task").pressSequentially("five\n");
+  await untilReceived(page, "message", 5);
+  await project.expect(page, "two", "three", "four", "five");
+});
+
+check("invalid input is refused on its page, whose fields have visible labels", async (defer) => {
+  const project = await Project.create(defer);
+  const page = await project.open();
+  for (const [path, label, value, heading, error] of [
+    [project.path, "User", "nobody", "Gemini", "Nobody has this name."],
+    ["/", "New project", " ", "Projects", "A name has 1 to 100 characters."],
+  ]) {
+    await page.goto(path);
+    await page.locator("label", { hasText: label }).click();
+    await page.keyboard.type(`${value}\n`);
+    await page.waitForSelector(`text=${error}`);
+    await waitForTexts(page, "h1", heading);
+    await page.goto(page.url());
+    await waitForTexts(page, "h1", heading);
+  }
+});
+
+check("slow scripts, a stream that fails at first, and one that a backend ends", async (defer) => {
+  const project = await Project.create(defer);
+  const page = await project.newPage();
+  const failures = [(route) => route.abort(), (route) => route.fulfill({ status: 502, contentType: "text/html", body: "<li><span>502" })];
+  await page.route("**/tidings/events?*", (route) => failures.shift()(route), { times: 2 });
+  await page.route(project.list, (route) => route.abort(), { times: 2 });
+  await page.route(/hx-sse|live\.js/, (route) => sleep(500).then(() => route.continue()));
+  await page.addInitScript(() => addEventListener("htmx:after:swap", () => (window.hasShownError ||= document.body.innerText.includes("502"))));
+  await page.goto(project.path);
+  await untilLive(page);
+  await project.add("one");
+  await project.expect(page, "one");
+  assert.equal(await page.evaluate(() => window.hasShownError), false);
+
+  const loaded = page.waitForEvent("load");
+  await site.node.api("POST", `/users/${bobsId()}/disconnect`, {});
+  await loaded;
+  await untilLive(page);
 });
 
 check("a write during the page load", async (defer) => {
@@ -225,7 +293,7 @@ check("a write during a reload of the list", async (defer) => {
   await page.goto(project.path);
   await list.untilRead();
   await project.add("newer than the response");
-  await untilReceived(page, "added");
+  await untilReceived(page, "message");
   list.release();
   await untilLive(page);
   await project.expect(page, "newer than the response");
@@ -239,11 +307,11 @@ check("a rolled-back transaction", async (defer) => {
   const before = lastRow();
   await page.fill("[name=title]", "once");
   await page.click("text=Add");
-  await waitForTexts(page, "#error", "The project already has this task.");
+  await waitForTexts(page, "#error", "“once”: The project already has this task.");
   assert.equal(lastRow(), before + 1, "the transaction had written its event");
   await project.add("next");
   await project.expect(page, "once", "next");
-  assert.equal((await received(page, "added")).length, 2);
+  assert.equal((await received(page, "message")).length, 2);
 });
 
 check("a web process killed before and after its commit, and a reload that fails", async (defer) => {
@@ -260,7 +328,7 @@ check("a web process killed before and after its commit, and a reload that fails
   await site.untilBlocked("INSERT");
   await site.kill("web");
   await unlock();
-  await waitForTexts(page, "#error", "The change may not have been saved.");
+  await waitForTexts(page, "#error", "“not committed”: The change may not have been saved.");
   site.startRelay();
   await waitForTexts(page, "#status", "Connecting…");
   await waitForTexts(page, "#tasks span", "deleted", "committed");
@@ -287,9 +355,9 @@ check("a relay killed between sending and deleting, and a page that is ahead of 
   const events = await project.storedEvents();
   assert.equal(events.length, 2, "the node knew the repeated id");
   // After 120 s, a repeat is like a row with a new id.
-  site.sql(`${project.row("added", `$$${events[1].args[0]}$$`)}; NOTIFY outbox`);
+  site.sql(`${project.row("message", `$$${events[1].args[0]}$$`)}; NOTIFY outbox`);
   for (const page of [early, late]) {
-    await untilReceived(page, "added", 3);
+    await untilReceived(page, "message", 3);
     await project.expect(page, "one", "two");
   }
 });
@@ -329,7 +397,7 @@ check("a stream that resumes gets the missed events", async (defer) => {
   site.sql(`${project.insert("missed")}; NOTIFY outbox`);
   await site.untilOutboxIsEmpty();
   await site.startCaddy();
-  await untilReceived(page, "added");
+  await untilReceived(page, "message");
   await untilLive(page);
   await project.expect(page, "missed");
 });
@@ -340,7 +408,7 @@ check("a removed member gets nothing more", async (defer) => {
   // A stream that stays open, whatever the page's script does.
   const listener = await project.newPage();
   await listener.goto("/");
-  const stream = await removed.getAttribute("#live", "sse-connect");
+  const stream = await removed.getAttribute("#tasks", "hx-sse:connect");
   const listen = () => listener.evaluate((url) => void new EventSource(url), stream);
   await listen();
   await untilReceived(listener, "tidings:reload");
@@ -351,13 +419,32 @@ check("a removed member gets nothing more", async (defer) => {
   await project.add("after");
   site.startRelay();
   await project.expect(stays, "before", "after");
-  await removed.waitForSelector("text=Page not found");
-  await site.node.api("POST", "/emit", { broadcast: true, event: "message", data: "last" });
-  await untilReceived(listener, "message");
-  assert.deepEqual((await received(listener, "added")).map(({ data }) => data.match(/<span>(\w+)/)[1]), ["before"]);
+  await removed.waitForSelector("text=See your projects");
+  await site.node.api("POST", "/emit", { broadcast: true, event: "changed" });
+  await untilReceived(listener, "changed");
+  assert.deepEqual((await received(listener, "message")).map(({ data }) => data.match(/<span>(\w+)/)[1]), ["before"]);
   await listen();
   await untilReceived(listener, "closed");
   assert.equal((await received(listener, "tidings:reload")).length, 1);
+});
+
+check("htmx 2 inserts events with and without a name, and reloads", async (defer) => {
+  const project = await Project.create(defer);
+  const page = await project.newPage();
+  const scripts = ["htmx.org-2/dist/htmx.js", "htmx-ext-sse/sse.js"].map((file) => readFileSync(fromRoot(`tests/node_modules/${file}`), "utf8"));
+  await page.route("**/htmx-2.js", (route) => route.fulfill({ contentType: "text/javascript", body: scripts.join(";\n") }));
+  const body = `<!doctype html><script src="/htmx-2.js"></script>
+    <div hx-ext="sse" sse-connect="/tidings/events?format=raw&subscribe=project&project.id=${project.id}"
+         hx-get="tasks/" hx-trigger="sse:tidings:reload" hx-target="#tasks" hx-disinherit="*">
+      <ul id="tasks" sse-swap="message, added" hx-swap="beforeend"></ul></div>`;
+  await page.route(`**${project.path}`, (route) => route.fulfill({ contentType: "text/html", body }));
+  await project.add("loaded");
+  await site.untilOutboxIsEmpty();
+  await page.goto(project.path);
+  await project.expect(page, "loaded");
+  await project.add("unnamed");
+  site.sql(`${project.insert("named", "added")}; NOTIFY outbox`);
+  await project.expect(page, "loaded", "unnamed", "named");
 });
 
 /** Opens a page with real Turbo and `body`. The list's route wraps the example's own list. */
@@ -408,12 +495,12 @@ check("a node that was down for 10 s, with htmx and Turbo", async (defer) => {
   await site.node.stop("SIGKILL");
   const outage = sleep(OUTAGE_MS);
   await project.removeBob();
-  // Caddy's 502 makes the browser give up the stream and its id.
+  // Caddy's 502 makes `EventSource` give up the stream and its id.
   for (const it of [page, turbo]) await untilReceived(it, "closed");
   await waitForTexts(page, "#status", "Connecting…");
   await removed.waitForSelector("text=Page not found");
   await outage;
-  // The pages get no further than their next attempt, so only `tidings:reload` can tell them of these writes.
+  // The pages get no further than their next attempt, so these writes are not live for them.
   const attempts = [];
   for (const it of [page, turbo]) await it.route("**/tidings/events?*", (route) => attempts.push(route), { times: 1 });
   await until("both pages try again", () => attempts.length === 2, TIMEOUT_MS);

@@ -5,10 +5,15 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 
-# Empty if a proxy serves the node on the application's own host.
-NODE_ORIGIN = os.environ.get("BOARD_NODE_ORIGIN", "")
+# Empty if a proxy serves the node on the application's own port.
+NODE_PORT = os.environ.get("BOARD_NODE_PORT", "")
 
-DEBUG = True
+DEBUG = False  # would replace 404.html
+LOGGING = {
+    "version": 1,
+    "handlers": {"console": {"class": "logging.StreamHandler", "level": "ERROR"}},
+    "loggers": {"django": {"handlers": ["console"]}},
+}
 SECRET_KEY = os.environ["BOARD_SECRET_KEY"]
 ALLOWED_HOSTS = ["127.0.0.1", os.environ.get("BOARD_HOST", "localhost")]  # the node asks at 127.0.0.1
 SECURE_PROXY_SSL_HEADER = ("HTTP_X_FORWARDED_PROTO", "https")
@@ -40,8 +45,4 @@ ROOT_URLCONF = "board.urls"
 LOGIN_REDIRECT_URL = LOGOUT_REDIRECT_URL = "/"
 
 STATIC_URL = "/static/"
-STATICFILES_DIRS = [
-    ROOT / "board/page",
-    ("htmx", ROOT / "node_modules/htmx.org/dist"),
-    ("htmx-ext-sse", ROOT / "node_modules/htmx-ext-sse/dist"),
-]
+STATICFILES_DIRS = [ROOT / "board/page", ("htmx", ROOT / "node_modules/htmx.org/dist")]

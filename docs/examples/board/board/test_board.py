@@ -17,8 +17,8 @@ def read_events(response):
         *blocks, pending = (pending + text).split("\n\n")
         for block in blocks:
             fields = [line.partition(": ")[::2] for line in block.split("\n")]
-            if event := dict(fields).get("event"):
-                yield event, "\n".join(value for name, value in fields if name == "data")
+            if data := [value for name, value in fields if name == "data"]:
+                yield dict(fields).get("event", "message"), "\n".join(data)
 
 
 # Unlike TestCase, this class commits its transactions, and serves /api/me to the node.
@@ -49,7 +49,7 @@ class BoardTest(LiveServerTestCase):
             send_pending(api)
 
             event, html = next(events)
-            self.assertEqual(event, "added")
+            self.assertEqual(event, "message")
             self.assertIn("&lt;b&gt;Launch&lt;/b&gt;", html)
             self.assertEqual(next(events)[0], "tidings:rooms:lost")
 

@@ -6,6 +6,7 @@ from django.contrib.auth.models import User
 from django.db import IntegrityError, transaction
 from django.forms import modelform_factory
 from django.http import HttpRequest, HttpResponse, JsonResponse
+from django.http.request import split_domain_port
 from django.shortcuts import get_object_or_404, redirect, render
 from django.template.loader import render_to_string
 from django.views.decorators.cache import never_cache
@@ -41,18 +42,31 @@ def reject(status: int, message: str) -> HttpResponse:
     return HttpResponse(message, status=status, content_type="text/plain; charset=utf-8")
 
 
+def render_projects(request: HttpRequest, error: str = "") -> HttpResponse:
+    context = {"projects": request.user.projects.order_by("id"), "error": error}
+    return render(request, "projects.html", context, status=400 if error else 200)
+
+
+def render_project(request: HttpRequest, project: Project, error: str = "") -> HttpResponse:
+    host, _ = split_domain_port(request.get_host())  # the cookie reaches the node only under the page's host name
+    node = f"//{host}:{settings.NODE_PORT}" if settings.NODE_PORT else ""
+    context = {"project": project, "node": node, "error": error}
+    return render(request, "project.html", context, status=400 if error else 200)
+
+
 @login_required
 def list_projects(request: HttpRequest) -> HttpResponse:
-    return render(request, "projects.html", {"projects": request.user.projects.order_by("id")})
+    return render_projects(request)
 
 
-@require_POST
 @login_required
 @transaction.atomic
 def create_project(request: HttpRequest) -> HttpResponse:
+    if request.method != "POST":
+        return redirect("projects")
     form = ProjectForm(request.POST)
     if not form.is_valid():
-        return reject(400, "A name has 1 to 100 characters.")
+        return render_projects(request, "A name has 1 to 100 characters.")
     project = form.save()
     project.members.add(request.user)
     return redirect("project", project.pk)
@@ -61,7 +75,7 @@ def create_project(request: HttpRequest) -> HttpResponse:
 @never_cache
 @login_required
 def show_project(request: HttpRequest, pk: int) -> HttpResponse:
-    return render(request, "project.html", {"project": find_project(request, pk), "node": settings.NODE_ORIGIN})
+    return render_project(request, find_project(request, pk))
 
 
 # Without login_required: htmx would follow its redirect, and put the login page into the list.
@@ -79,7 +93,7 @@ def add_task(request: HttpRequest, pk: int) -> HttpResponse:
         with transaction.atomic():
             project = lock_project(request, pk)
             task = project.tasks.create(title=form.cleaned_data["title"])
-            outbox.emit(project.room, "added", render_to_string("task.html", {"task": task}))
+            outbox.emit(project.room, "message", render_to_string("task.html", {"task": task}))
     except IntegrityError:
         return reject(409, "The project already has this task.")
     return HttpResponse(status=204)
@@ -94,13 +108,15 @@ def delete_task(request: HttpRequest, pk: int, task_id: int) -> HttpResponse:
     return HttpResponse(status=204)
 
 
-@require_POST
+# A refusal leaves the browser at this URL, which a reload or a bookmark may then request.
 @transaction.atomic
 def add_member(request: HttpRequest, pk: int) -> HttpResponse:
+    if request.method != "POST":
+        return redirect("project", pk)
     project = lock_project(request, pk)
     user = User.objects.filter(username=request.POST.get("username", "")).first()
     if not user:
-        return reject(400, "Nobody has this name.")
+        return render_project(request, project, "Nobody has this name.")
     project.members.add(user)
     return redirect("project", pk)
 
