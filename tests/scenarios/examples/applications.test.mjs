@@ -101,6 +101,14 @@ async function notifications({ open }) {
   await first.reload();
   await waitForTexts(first, "#unread, li p", "0", "Report 1 is ready.");
   await waitForTexts(bob, "#unread", "1");
+
+  await bob.evaluate(() => {
+    for (let nth = 0; nth < 105; nth++) document.querySelector("#export").click();
+  });
+  await bob.getByText("Report 107 is ready.").waitFor();
+  const late = await open("/?user=bob");
+  for (const tab of [bob, late]) await waitForTexts(tab, "#unread, li:first-child p", "99+", "Report 107 is ready.");
+  assert.equal(await late.textContent("#inbox"), await bob.textContent("#inbox"));
 }
 
 /** @param {Example} example */
