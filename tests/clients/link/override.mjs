@@ -25,9 +25,14 @@ const registry = createServer((request, response) => {
 await once(registry, "listening");
 const registryUrl = `http://127.0.0.1:${registry.address().port}`;
 
+/** The tests' own programs include npm 12. Projects whose name says so use the npm of Node.js instead. */
+const BUNDLED = "bundled";
+
 function run(cwd, script) {
+  const paths = [`${modules}/.bin`, process.env.PATH];
+  if (cwd.startsWith(BUNDLED)) paths.reverse();
   // Excludes the machine's own registry settings and caches.
-  const env = { PATH: `${modules}/.bin:${process.env.PATH}`, HOME: process.cwd(), CI: "true" };
+  const env = { PATH: paths.join(":"), HOME: process.cwd(), CI: "true" };
   return promisify(execFile)("bash", ["--norc", "-ec", script], { cwd, env });
 }
 
@@ -59,8 +64,8 @@ async function publishDependencies(version) {
   await publish({ name: "unrelated", version });
 }
 
-async function createProject(manager) {
-  const dir = fs.mkdtempSync(`${manager}-`);
+async function createProject(manager, prefix = manager) {
+  const dir = fs.mkdtempSync(`${prefix}-`);
   writeManifest(dir, { dependencies: { [FRAMEWORK]: "^1.0.0", "socket.io": "^4.8.4", unrelated: "^1.0.0" } });
   fs.writeFileSync(`${dir}/.npmrc`, `registry=${registryUrl}\naudit=false\n`);
   await run(dir, `${manager} install`);
@@ -85,14 +90,16 @@ async function assertOverrideHolds(dir, steps, cleanInstall) {
 
 for (const version of ["4.8.1", "4.8.4"]) await publish({ name: "socket.io", version }, `${modules}/socket.io`);
 await publishDependencies("1.0.0");
-const npmProject = await createProject("npm");
+const npmProjects = [await createProject("npm"), await createProject("npm", BUNDLED)];
 const pnpmProject = await createProject("pnpm");
 await publishDependencies("1.1.0");
 
 const override = JSON.parse(`{${read("npm-override.json")}}`);
-const dependencies = { ...readManifest(npmProject).dependencies, ...override.dependencies };
-writeManifest(npmProject, { ...override, dependencies });
-await assertOverrideHolds(npmProject, read("npm-install.sh"), "npm ci");
+for (const project of npmProjects) {
+  const dependencies = { ...readManifest(project).dependencies, ...override.dependencies };
+  writeManifest(project, { ...override, dependencies });
+  await assertOverrideHolds(project, read("npm-install.sh"), "npm ci");
+}
 
 fs.copyFileSync("pnpm-override.yaml", `${pnpmProject}/pnpm-workspace.yaml`);
 await assertOverrideHolds(pnpmProject, read("pnpm-install.sh"), "pnpm install --frozen-lockfile");
