@@ -10,7 +10,7 @@ pub mod trader;
 
 use std::{collections::BTreeSet, io::Write, net::SocketAddr, path::Path, time::Duration};
 
-use serde_json::{Value, value::to_raw_value};
+use serde_json::{Value, json, value::to_raw_value};
 use tidings_common::clock::now_ms;
 use tidings_dataplane::event::{EmitRequest, Event};
 
@@ -48,9 +48,17 @@ pub async fn start_demo(
     }
     let names = DEMO_USERS.map(|(name, _)| name);
     let mut market = Market::new(MARKET_SEED, &names);
+    let node = gateway.node().clone();
     let trader = match plan {
         None => None,
         Some(plan) => {
+            // The exchange starts empty. Pages that recover from a restart get this event.
+            for user in names {
+                let reset = emit_request(format!("trades:{user}"), "account:reset", &json!({}));
+                if let Err(error) = node.hub().emit(&node, reset).await {
+                    tracing::warn!(%error, "failed to announce the reset of an account");
+                }
+            }
             let opened = DemoTrader::start_exchange(plan, private, &names).await;
             let opened =
                 opened.map_err(|error| format!("cannot start the simulated exchange: {error}"))?;
@@ -61,7 +69,6 @@ pub async fn start_demo(
             Some(opened)
         }
     };
-    let node = gateway.node().clone();
     gateway.spawn_until_shutdown("demo market", async move {
         let mut router = SimulatedTradeRouter::new(trader).await;
         let mut ticks = tokio::time::interval(TICK_INTERVAL);
@@ -146,7 +153,11 @@ fn market_event_to_emit_request(event: MarketEvent) -> EmitRequest {
             (format!("trades:{user}"), "trade:failed", payload)
         }
     };
-    let arg = to_raw_value(&body).expect("a JSON value serializes");
+    emit_request(room, name, &body)
+}
+
+fn emit_request(room: String, name: &str, body: &Value) -> EmitRequest {
+    let arg = to_raw_value(body).expect("a JSON value serializes");
     EmitRequest {
         namespace: "/".to_owned(),
         rooms: vec![room],

@@ -60,6 +60,21 @@ async function main(page) {
   await step('remove a symbol', async () => {
     await page.getByRole('button', { name: 'Stop watching TSLA' }).click();
     await page.locator('#quotes [data-symbol="TSLA"]').waitFor({ state: 'detached' });
+    await page.locator('#watchlist-title:focus').waitFor();
+  });
+
+  await step("two tabs keep each other's symbols", async () => {
+    const other = await page.context().newPage();
+    await other.goto(url);
+    await logIn(other, password);
+    await state(other, ['live']);
+    for (const [tab, symbol] of [[page, 'KO'], [other, 'DIS']]) {
+      await watch(tab, symbol);
+      await priceOf(tab, symbol).waitFor();
+    }
+    await other.reload();
+    for (const symbol of ['KO', 'DIS']) await priceOf(other, symbol).waitFor();
+    await other.close();
   });
 
   await step('a trade arrives that nobody here has ordered', async () => {
@@ -74,6 +89,30 @@ async function main(page) {
     await order.waitFor();
     await order.getByRole('button').click();
     await page.getByText('No order is open.').waitFor();
+  });
+
+  await step('a double click or a held key places one order, and Cancel keeps the focus', async () => {
+    await placeOrder(page, { quantity: 4, limit: 1 });
+    await page.locator('#orders li').waitFor();
+    for (const action of ['down', 'up']) await page.mouse[action]({ clickCount: 2 });
+    await page.getByLabel('Quantity').fill('5');
+    await page.keyboard.down('Enter');
+    await page.locator('#orders li', { hasText: 'Buy 5' }).waitFor();
+    await page.keyboard.down('Enter');
+    await page.keyboard.up('Enter');
+    for (const text of ['Buy 4', 'Buy 5']) {
+      const order = page.locator('#orders li', { hasText: text });
+      await order.getByRole('button').press('Enter');
+      await order.waitFor({ state: 'detached' });
+      await page.locator('#orders-title:focus').waitFor();
+    }
+    await page.getByText('No order is open.').waitFor();
+  });
+
+  await step('a sale of more than is held names no option of the API', async () => {
+    await placeOrder(page, { side: 'sell', quantity: 900_000 });
+    const refusal = page.locator('#ticket-error, #trades li').filter({ hasText: 'are held' }).first();
+    if ((await refusal.textContent()).includes('closeOnly')) throw new Error(await refusal.textContent());
   });
 
   await step('an order that cannot be is refused in a sentence', async () => {
@@ -121,6 +160,8 @@ async function main(page) {
   await step('the page lives through a restart of the server', async () => {
     await page.locator('#trades li').first().waitFor();
     const before = await tradeIds(page);
+    await watch(page, 'NO$GOOD');
+    await page.locator('#watch-error:not(:empty)').waitFor();
     restarting = true;
     // The state can be too brief to poll for, so the page records the price that it shows then.
     await page.evaluate(() => {
@@ -139,6 +180,9 @@ async function main(page) {
     ]);
     restarting = false;
     console.log(`came back: ${now}`);
+    await page.getByText('A restart has reset the account.').waitFor();
+    if ((await page.textContent('#connection')).includes('nothing missed')) throw new Error('the reset is denied');
+    if (await page.textContent('#watch-error')) throw new Error('an error from before stays');
     const after = await tradeIds(page);
     const lost = before.filter((id) => !after.includes(id));
     if (lost.length) throw new Error(`trades vanished from the list: ${lost}`);
@@ -158,11 +202,15 @@ async function main(page) {
 
   await step('log out, and the session is gone', async () => {
     const session = await page.evaluate(() => sessionStorage.getItem('tidings.session'));
+    await page.getByLabel('Quantity').fill('9');
+    await page.getByLabel('Symbol to watch').fill('KO');
     await Promise.all([
       page.waitForResponse((response) => response.url().endsWith('/auth/logout') && response.ok()),
       page.getByRole('button', { name: 'Log out' }).click(),
     ]);
     await page.getByRole('heading', { name: 'Log in' }).waitFor();
+    const entries = await Promise.all(['#username', '#symbol', '#quantity'].map((id) => page.inputValue(id)));
+    if (entries.join() !== ',,1') throw new Error(`the next user sees ${entries}`);
     await page.evaluate((stolen) => sessionStorage.setItem('tidings.session', stolen), session);
     await page.reload();
     await page.getByText('Your session has ended. Please log in again.').waitFor();
@@ -186,7 +234,8 @@ async function watch(page, symbol) {
   await page.getByRole('button', { name: 'Watch', exact: true }).click();
 }
 
-async function placeOrder(page, { quantity, limit }) {
+async function placeOrder(page, { side = 'buy', quantity, limit }) {
+  await page.getByLabel('Buy or sell').selectOption(side);
   await page.getByLabel('Quantity').fill(`${quantity}`);
   await page.getByLabel('Price', { exact: true }).selectOption(limit ? 'limit' : 'market');
   if (limit) await page.getByLabel('Limit', { exact: true }).fill(`${limit}`);

@@ -48,7 +48,7 @@ pub fn find_asset(path: &str) -> Option<(&'static str, &'static [u8])> {
 mod tests {
     use super::*;
     use crate::{
-        demo::market::Market,
+        demo::market::{Market, is_stock},
         http::assets::tests::{assert_page_is_self_contained, substrings_between},
     };
 
@@ -63,6 +63,13 @@ mod tests {
         let (_, list) = page.split_once("<datalist").unwrap();
         let suggested = substrings_between(list, "<option value=\"", '"');
         assert_eq!(suggested, Market::symbols().collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn the_ticket_offers_exactly_the_traded_symbols() {
+        let (_, _, page) = find_embedded_file(EMBEDDED_FILES, "/").unwrap();
+        let traded: Vec<_> = Market::symbols().filter(|it| is_stock(it)).collect();
+        assert_eq!(substrings_between(page, "<option>", '<'), traded);
     }
 
     #[test]

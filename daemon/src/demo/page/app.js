@@ -11,6 +11,16 @@ const loginForm = byId('login');
 const watchForm = byId('watch');
 let dashboard = null;
 
+// One gesture acts once. Its repeat would place a second order, or hit the button of the next row.
+document.addEventListener('click', (event) => {
+  if (event.detail < 2 || !event.target.closest('button')) return;
+  event.preventDefault();
+  event.stopPropagation();
+}, { capture: true });
+document.addEventListener('keydown', (event) => {
+  if (event.repeat && event.key === 'Enter') event.preventDefault();
+});
+
 loginForm.addEventListener('submit', async (event) => {
   event.preventDefault();
   const button = loginForm.querySelector('button');
@@ -75,6 +85,7 @@ function end(reason) {
   dashboard?.end();
   dashboard = null;
   sessionStorage.removeItem(SESSION);
+  for (const form of document.forms) form.reset();
   byId('toasts').replaceChildren();
   byId('login-error').textContent = reason;
   show(false);

@@ -28,6 +28,7 @@ export class Dashboard {
   #measuring;
   #news;
   #wasLive = false;
+  #wasReset = false; // Whether the account has been reset since the connection was lost.
   #isSubscribed = false; // A recovery does not restore a subscription that never arrived.
 
   // onEnd(reason) is called when the server does not want this session any more.
@@ -77,6 +78,7 @@ export class Dashboard {
       .on('connect_error', (error) => this.#onEnd(format.sentence(error)))
       .on('reconnecting', (next) => this.#showWaiting(next))
       .on('error', (error) => toast('error', 'Refused', format.sentence(parseError(error))))
+      .on('account:reset', () => this.#accountWasReset())
       .on('portfolio:updated', (portfolio) => this.#portfolio.show(parsePortfolio(portfolio)))
       .on('trade:executed', (trade) => this.#traded('executed', parseTrade(trade)))
       .on('trade:failed', (trade) => this.#traded('failed', parseTrade(trade)))
@@ -88,11 +90,19 @@ export class Dashboard {
     if (trade.orderId) this.#orders.refreshSoon();
   }
 
+  // This can come before or after the news of the recovery.
+  #accountWasReset() {
+    this.#wasReset = true;
+    this.#trades.accountWasReset();
+    if (byId('connection').dataset.state === 'recovered') this.#showRecovered();
+  }
+
   // -- subscriptions
 
   // A recovered connection still has its rooms and missed nothing; any other begins anew.
   async #connected(recovered) {
     byId('dashboard').classList.remove('stale');
+    for (const id of ['watch-error', 'ticket-error']) byId(id).textContent = '';
     this.#showTransport();
     if (this.#wasLive && !recovered) this.#trades.mayHaveMissed();
     if (recovered) await this.#leave();
@@ -102,7 +112,7 @@ export class Dashboard {
     if (!this.#client.connected) return;
     if (!this.#isSubscribed) this.#showState('connecting', 'Subscribing…');
     else if (!this.#wasLive) this.#showState('live', 'Live');
-    else if (isIntact) this.#showNews('recovered', 'Live, nothing missed');
+    else if (isIntact) this.#showRecovered();
     else this.#showNews('refreshed', 'Live, refreshed');
     this.#wasLive = true;
     this.#orders.refresh();
@@ -169,7 +179,12 @@ export class Dashboard {
     byId('transport').textContent = TRANSPORTS[this.#client.transport] ?? '';
   }
 
+  #showRecovered() {
+    this.#showNews('recovered', this.#wasReset ? 'Live, account reset' : 'Live, nothing missed');
+  }
+
   #showWaiting({ delay, refusal }) {
+    this.#wasReset = false;
     byId('dashboard').classList.toggle('stale', this.#wasLive);
     byId('transport').textContent = '';
     byId('latency').textContent = '';
@@ -215,7 +230,7 @@ function parseTrade(trade) {
     side: asString(trade?.side).toLowerCase(),
     quantity: asNumber(trade?.quantity),
     price: asNumber(trade?.price),
-    reason: asString(trade?.reason),
+    reason: format.withoutApiHint(asString(trade?.reason)),
     unprotected: trade?.unprotected === true,
     time: asTime(trade?.time),
   };

@@ -58,9 +58,12 @@ export function sentence({ code, message, retryAfter } = {}) {
     case 'user_mismatch':
       return 'Your session has ended. Please log in again.';
     default:
-      return message ? `The server said: ${message}.${wait}` : `Something went wrong.${wait}`;
+      return message ? `The server said: ${withoutApiHint(message)}.${wait}` : `Something went wrong.${wait}`;
   }
 }
+
+// The trader tells programs how to sell short, which the page does not offer.
+export const withoutApiHint = (reason) => reason.replace(/\. Set closeOnly.*/, '');
 
 export function seconds(count) {
   const whole = Math.max(1, Math.ceil(count));

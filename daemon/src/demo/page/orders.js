@@ -14,6 +14,7 @@ export class Orders {
   #ask; // (event, argument) → acknowledgement
   #form = byId('ticket');
   #list = byId('orders');
+  #button = this.#form.querySelector('button');
   #template = byId('order-item');
   #end = new AbortController();
   #timer;
@@ -22,6 +23,7 @@ export class Orders {
     this.#ask = ask;
     this.#list.replaceChildren();
     this.#say('');
+    this.#button.ariaDisabled = 'false';
     const { signal } = this.#end;
     this.#form.addEventListener('submit', (event) => this.#place(event), { signal });
     this.#form.elements.type.addEventListener('change', () => this.#showLimit(), { signal });
@@ -47,32 +49,41 @@ export class Orders {
     const isMissing = error?.code === 'unknown_event';
     byId('orders-missing').hidden = !isMissing;
     this.#form.hidden = isMissing;
-    if (ok) {
-      this.#list.replaceChildren(...orders.map((order) => this.#item(order)));
-      byId('orders-empty').hidden = orders.length > 0;
-    }
+    if (ok) this.#show(orders);
     if (!isMissing && (!ok || orders.length)) {
       this.#timer = setTimeout(() => this.refresh(), REFRESH_MS);
     }
   }
 
+  // The keyboard focus stays with its order, or else in this card.
+  #show(orders) {
+    const focused = this.#list.querySelector('li:focus-within')?.dataset.order;
+    const items = orders.map((order) => this.#item(order));
+    this.#list.replaceChildren(...items);
+    byId('orders-empty').hidden = orders.length > 0;
+    if (focused === undefined) return;
+    const item = items.find(({ dataset }) => dataset.order === focused);
+    (item?.querySelector('button:not([hidden])') ?? byId('orders-title')).focus({ preventScroll: true });
+  }
+
   async #place(event) {
     event.preventDefault();
+    if (this.#button.ariaDisabled === 'true') return;
     const { side, quantity, symbol, type, limit } = this.#form.elements;
     const order = {
       id: crypto.randomUUID(),
-      symbol: symbol.value.trim().toUpperCase(),
+      symbol: symbol.value,
       side: side.value,
       type: type.value,
       quantity: Number(quantity.value),
     };
     this.placed.add(order.id);
     if (type.value === 'limit') order.limitPrice = Number(limit.value);
-    const button = this.#form.querySelector('button');
-    button.disabled = true;
+    this.#button.ariaDisabled = 'true'; // `disabled` would drop the keyboard focus.
     this.#say('');
     const { ok, error } = await this.#send(order);
-    button.disabled = false;
+    if (this.#end.signal.aborted) return;
+    this.#button.ariaDisabled = 'false';
     if (!ok) this.#say(format.sentence(error));
     await this.refresh();
   }
@@ -90,6 +101,7 @@ export class Orders {
 
   async #cancel(id) {
     const { ok, error } = await this.#ask('order:cancel', { id });
+    if (this.#end.signal.aborted) return;
     if (!ok) this.#say(format.sentence(error));
     await this.refresh();
   }

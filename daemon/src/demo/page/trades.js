@@ -13,12 +13,14 @@ export class Trades {
   #list = document.getElementById('trades');
   #empty = document.getElementById('trades-empty');
   #gap = document.getElementById('trades-gap');
+  #reset = document.getElementById('trades-reset');
   #template = document.getElementById('trade-item');
 
   constructor() {
     this.#list.replaceChildren();
     this.#empty.hidden = false;
     this.#gap.hidden = true;
+    this.#reset.hidden = true;
   }
 
   executed(trade, isOwn) {
@@ -45,6 +47,10 @@ export class Trades {
   mayHaveMissed() {
     this.#gap.textContent = `Notices may be missing from before ${format.clock(Date.now())}.`;
     this.#gap.hidden = false;
+  }
+
+  accountWasReset() {
+    this.#reset.hidden = false;
   }
 
   #add(outcome, { tradeId, time }, text, isOwn) {

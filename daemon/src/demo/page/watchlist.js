@@ -18,7 +18,7 @@ export class Watchlist {
     this.#onRemove = onRemove;
     this.#body.replaceChildren();
     this.#load().forEach((symbol) => this.#addRow(symbol));
-    this.#changed();
+    this.#empty.hidden = this.#rows.size > 0;
   }
 
   get symbols() {
@@ -32,13 +32,17 @@ export class Watchlist {
   add(symbol) {
     if (this.has(symbol)) return;
     this.#addRow(symbol);
-    this.#changed();
+    this.#changed(symbol);
   }
 
   remove(symbol) {
-    this.#rows.get(symbol)?.row.remove();
+    const row = this.#rows.get(symbol)?.row;
+    if (row?.matches(':focus-within')) {
+      document.getElementById('watchlist-title').focus({ preventScroll: true });
+    }
+    row?.remove();
     this.#rows.delete(symbol);
-    this.#changed();
+    this.#changed(symbol);
   }
 
   show(quote) {
@@ -76,9 +80,13 @@ export class Watchlist {
     this.#body.append(row);
   }
 
-  #changed() {
+  // Stores only this change, because other tabs may have stored theirs.
+  #changed(symbol) {
     this.#empty.hidden = this.#rows.size > 0;
-    localStorage.setItem(this.#key, JSON.stringify(this.symbols));
+    const stored = new Set(this.#load());
+    if (this.has(symbol)) stored.add(symbol);
+    else stored.delete(symbol);
+    localStorage.setItem(this.#key, JSON.stringify([...stored]));
   }
 
   #load() {
