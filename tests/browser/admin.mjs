@@ -40,7 +40,7 @@ async function main(page) {
     await page.getByRole('heading', { name: 'Overview' }).waitFor();
     await page.locator('#status', { hasText: 'ok' }).waitFor();
     const cookies = await page.context().cookies(url);
-    const cookie = cookies.find((it) => it.name === 'tidings-admin');
+    const cookie = cookies.find((it) => it.name === `tidings-admin-${new URL(url).port}`);
     if (!cookie?.httpOnly || cookie.sameSite !== 'Strict') throw new Error(JSON.stringify(cookie));
     if (await page.evaluate(() => document.cookie)) throw new Error('scripts see the cookie');
   });

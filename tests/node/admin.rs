@@ -109,7 +109,7 @@ async fn admin_actions_work_and_are_audit_logged() {
     let cookie = response
         .header("set-cookie")
         .expect("a login sets a cookie");
-    assert!(cookie.starts_with("tidings-admin="), "{cookie}");
+    assert!(cookie.starts_with("tidings-admin-"), "{cookie}");
     assert!(
         cookie.ends_with("; Path=/; Max-Age=28800; HttpOnly; SameSite=Strict"),
         "{cookie}"
@@ -377,10 +377,11 @@ async fn duplicate_cookie_name_does_not_hide_session_cookie() {
     let node = start_node_with_root_admin().await;
     let mut admin = AdminSession::log_in_as_root(&node).await;
     let own = admin.session_cookie.clone();
+    let (name, _) = own.split_once('=').expect("a cookie has a name");
     for cookies in [
-        format!("tidings-admin=of-another-port; {own}"),
-        format!("{own}; tidings-admin=of-another-port"),
-        format!("theme=dark; tidings-admin=; {own}"),
+        format!("{name}=of-another-port; {own}"),
+        format!("{own}; {name}=of-another-port"),
+        format!("theme=dark; {name}=; {own}"),
     ] {
         admin.session_cookie.clone_from(&cookies);
         let response = admin.send_request("GET", "/admin/session").await;

@@ -10,8 +10,8 @@ use std::net::IpAddr;
 
 use hyper::{
     HeaderMap, Method,
-    header::{HOST, ORIGIN},
-    http::request::Parts,
+    header::{HOST, HeaderValue, ORIGIN},
+    http::{request::Parts, uri::Authority},
 };
 use tidings_common::{clock::now_ms, cookies};
 
@@ -122,12 +122,13 @@ fn origin_matches_host(origin: &str, host: &str) -> bool {
 }
 
 /// Returns the name of the admin session cookie. The `__Host-` prefix restricts it to this host and
-/// to TLS.
-pub(super) fn admin_cookie_name(secure: bool) -> &'static str {
-    if secure {
-        "__Host-tidings-admin"
-    } else {
-        "tidings-admin"
+/// to TLS. Cookies ignore ports, so the name has the one that the browser uses, as of a tunnel.
+pub(super) fn admin_cookie_name(headers: &HeaderMap, secure: bool) -> String {
+    let prefix = if secure { "__Host-" } else { "" };
+    let host = headers.get(HOST).map(HeaderValue::as_bytes);
+    match host.and_then(|host| Authority::try_from(host).ok()?.port_u16()) {
+        Some(port) => format!("{prefix}tidings-admin-{port}"),
+        None => format!("{prefix}tidings-admin"),
     }
 }
 
@@ -146,9 +147,11 @@ pub(super) fn admin_session_token(
 
 /// Returns the values of up to `MAX_SESSION_COOKIES` admin session cookies.
 fn session_cookie_values(headers: &HeaderMap, secure: bool) -> Vec<String> {
-    let header = cookies::join_cookie_headers(headers).unwrap_or_default();
-    let values = cookies::cookie_values_by_name(&header, admin_cookie_name(secure));
-    values
+    let Some(header) = cookies::join_cookie_headers(headers) else {
+        return Vec::new();
+    };
+    let name = admin_cookie_name(headers, secure);
+    cookies::cookie_values_by_name(&header, &name)
         .take(MAX_SESSION_COOKIES)
         .map(str::to_owned)
         .collect()
@@ -229,6 +232,19 @@ mod tests {
                 allowed,
                 "{method} {headers:?}"
             );
+        }
+    }
+
+    #[test]
+    fn cookie_name_has_the_port_of_the_host_header() {
+        for (host, name) in [
+            ("localhost:8081", "tidings-admin-8081"),
+            ("[::1]:9", "tidings-admin-9"),
+            ("[::1]", "tidings-admin"),
+            ("a:1; Domain=b", "tidings-admin"),
+        ] {
+            let headers = HeaderMap::from_iter([(HOST, HeaderValue::from_static(host))]);
+            assert_eq!(admin_cookie_name(&headers, false), name);
         }
     }
 

@@ -108,6 +108,7 @@ async fn log_in(
                 response,
                 &opened.token,
                 MAX_SESSION_LIFETIME_MS,
+                head,
                 peer,
             ))
         }
@@ -144,6 +145,7 @@ fn log_out(
         JsonResponse::no_content().into_http_response(),
         "",
         0,
+        head,
         peer,
     ))
 }
@@ -178,10 +180,11 @@ fn with_set_cookie_header(
     mut response: Response,
     token: &str,
     max_age_ms: u64,
+    head: &Parts,
     peer: CallerConnection,
 ) -> Response {
     let cookie = SetCookie {
-        name: authorize::admin_cookie_name(peer.is_tls),
+        name: &authorize::admin_cookie_name(&head.headers, peer.is_tls),
         value: token,
         max_age: Duration::from_millis(max_age_ms),
         secure: peer.is_tls,

@@ -30,16 +30,19 @@ export const acts = {
       missed: STILL,
       after,
     }),
-  sessions: (id, after) =>
+  sessions: (id, after, isConnected) =>
     confirmed({
       title: `Revoke all sessions of ${visible(id)}?`,
       text: 'The sessions end and their sockets are disconnected, on all nodes. The user has to log in again, unless your application stores the session.',
       yes: 'Revoke sessions',
       act: async () => (await ask('DELETE', path('users', id, 'sessions'))) ?? {},
-      done: ({ warning }) =>
-        warning
-          ? `The sockets of ${visible(id)} were disconnected, but ${warning}.`
-          : `The sessions of ${visible(id)} have ended.`,
+      done: ({ warning }) => {
+        if (warning) return `The sockets of ${visible(id)} were disconnected, but ${warning}.`;
+        if (isConnected) return `The sessions of ${visible(id)} have ended.`;
+        return `Nobody is connected as ${visible(id)}, so check the id. If it had sessions, they have ended.`;
+      },
+      // Nodes have no list of users: tokens and the application's sessions may exist under any id.
+      isInDoubt: !isConnected,
       missed: LATER,
       after,
     }),
@@ -82,7 +85,7 @@ async function untold({ unreachable = [] }, missed) {
   return missing && `${visible(missing)}: ${missed(new Set([...unreachable, ...dead]).size > 1)}.`;
 }
 
-function confirmed({ title, text, yes, act, done, missed, after }) {
+function confirmed({ title, text, yes, act, done, isInDoubt, missed, after }) {
   const dialog = byId('confirm');
   const begun = byId('confirm-yes');
   byId('confirm-title').textContent = title;
@@ -95,7 +98,7 @@ function confirmed({ title, text, yes, act, done, missed, after }) {
       const answer = await act();
       // What one program does has no other nodes to reach.
       const but = missed ? await untold(answer, missed) : '';
-      say(`${done(answer)} ${but}`.trim(), but || answer.warning || answer.sockets === 0 ? 'notice' : 'done');
+      say(`${done(answer)} ${but}`.trim(), but || isInDoubt || answer.warning || answer.sockets === 0 ? 'notice' : 'done');
     } catch (error) {
       const maybe = error.code === 'no_answer' ? ' The action may still have been carried out.' : '';
       say(`${visible(sentence(error))}${maybe}`, 'notice');

@@ -77,7 +77,7 @@ export class UsersView {
     const none = this.#gaps.isWhole ? 'not connected' : `not connected ${where}`;
     const text = user.connected ? `${sockets} ${where}` : none;
     const act = (name, label, className) => button(label, {
-      key: name, className, onclick: () => acts[name](user.userId, this.refresh),
+      key: name, className, onclick: () => acts[name](user.userId, this.refresh, user.connected),
     });
     const shown = card(user.userId, socketTable(user.sockets, this.refresh));
     shown.firstChild.append(
