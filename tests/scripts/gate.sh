@@ -70,6 +70,7 @@ run_lints() {
     step 'format' cargo fmt --all --check
     is_step_started 'Clippy' || step 'Clippy' "${clippy[@]}"
     step 'dependencies' .tools/venv/bin/cargo-deny --locked check bans licenses sources
+    step 'advisories' tests/scripts/check-advisories
     step 'exports and types of the npm packages' tests/npm/check
     step 'Python and JavaScript lints' "$python" tests/lint/check.py
     step 'tests of the test scripts' "$python" -m unittest discover --quiet -s tests/lint
