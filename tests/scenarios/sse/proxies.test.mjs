@@ -37,6 +37,10 @@ for (const [name, configure] of Object.entries(PROXIES)) {
     const url = `https://${node.host}:${PORT}/events?token=${(await node.session("ann")).sessionID}`;
     const countStreams = async () => (await node.api("GET", "/sockets")).sockets.length;
 
+    // The path of a client with `addTrailingSlash: false`.
+    const handshake = run(defer, home, "curl", ["-sS", "--cacert", "site.pem", `https://${node.host}:${PORT}/socket.io?EIO=4&transport=polling`]);
+    await until(() => `a session opens\n${handshake.output}`, () => handshake.output.startsWith('0{"sid"'), 30_000);
+
     for (const version of ["1.1", "2"]) {
       const options = `-sSNi --http${version} --cacert site.pem`;
       const reader = run(defer, home, "curl", [...options.split(" "), url]);
