@@ -14,5 +14,6 @@ export default defineConfig(
   { ignores: [...pages, "**/*.mjs"], languageOptions: { globals: globals.node } },
   // Browser tests run in Node and pass functions to the page.
   { files: [...pages, ...browserTests], languageOptions: { globals: globals.browser } },
+  { files: ["**/*.jsx"], languageOptions: { parserOptions: { ecmaFeatures: { jsx: true } } } },
   { files: ["**/*.{ts,cts,mts,tsx}"], extends: [ts.configs.recommended] },
 );
