@@ -2,4 +2,6 @@
 export { Api, type ApiOptions } from "./api/client";
 export { ApiError } from "./api/error";
 export { type ConnectDetails, HookError, type HookEvent, type HookRequest, verifyHook } from "./api/hooks";
+export { compactDeltas } from "./api/stream/deltas";
+export type * from "./api/stream/types";
 export type * from "./api/types";

@@ -27,7 +27,7 @@ def schema_of(hint):
 
 def methods_of(api):
     for name, method in vars(api).items():
-        if not name.startswith("_") and not name.endswith("close"):
+        if not name.startswith("_") and not name.endswith(("close", "stream", "offset")):
             *_, parameter, result = get_type_hints(method).values()
             camel_case = re.sub("_(.)", lambda match: match[1].upper(), name)
             yield camel_case, {"input": schema_of(parameter), "output": schema_of(result)}

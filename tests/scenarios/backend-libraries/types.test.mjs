@@ -11,6 +11,7 @@ import { run } from "./support.mjs";
 const OPERATION_IDS = { getSession: "session", logOutUser: "deleteSessions" };
 /** These throw instead of returning `unreachable`. */
 const CONFIRMED = /join|leave|disconnect|logOut|deleteSession/;
+const WITHOUT_ROUTE = /Stream$|^offset$/;
 
 const node = await startNode(atExit, "");
 const document = await (await node.request("GET", "/api/openapi.json")).json();
@@ -58,7 +59,7 @@ check("Python", async () => {
 check("TypeScript", () => {
   const file = pathOf("usage.mts");
   const paths = { "@tidings/emitter/api": [`${folder}/node_modules/@tidings/emitter/api.d.mts`] };
-  const program = ts.createProgram([file], { strict: true, module: ts.ModuleKind.Node16, lib: ["lib.es2022.d.ts"], types: [], skipDefaultLibCheck: true, paths });
+  const program = ts.createProgram([file], { strict: true, module: ts.ModuleKind.Node16, lib: ["lib.es2022.d.ts", "lib.webworker.d.ts"], types: [], skipDefaultLibCheck: true, paths });
   assert.equal(ts.formatDiagnostics(ts.getPreEmitDiagnostics(program), ts.createCompilerHost({})), "");
   const checker = program.getTypeChecker();
   const { StringLike, NumberLike, BooleanLike, Null, Unknown, Undefined } = ts.TypeFlags;
@@ -82,7 +83,7 @@ check("TypeScript", () => {
   const methods = {};
   for (const member of checker.getTypeOfSymbol(untyped).getProperties()) {
     const signatures = checker.getTypeOfSymbol(member).getCallSignatures();
-    if (signatures.length === 0) continue;
+    if (signatures.length === 0 || WITHOUT_ROUTE.test(member.name)) continue;
     methods[member.name] = {
       input: union(signatures.map((it) => checker.getTypeOfSymbol(it.parameters.at(-1)))),
       output: union(signatures.map((it) => checker.getAwaitedType(it.getReturnType()))),

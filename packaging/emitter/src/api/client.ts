@@ -13,9 +13,13 @@ import {
   SingleCall,
   SocketActionCall,
 } from "./calls";
-import { ApiError } from "./error";
+import { ApiError, isOutage } from "./error";
 import { Pool } from "./pool";
 import { encodeEmit, encodeJson, encodePath, encodeQuery, type Request } from "./request";
+import { Batcher } from "./stream/batcher";
+import { StreamLog, WRITE_TIMEOUT_MS } from "./stream/log";
+import type { RoomOptions, Stream, StreamOptions, StreamSource } from "./stream/types";
+import { StreamWriter } from "./stream/writer";
 import { type Outcome, send } from "./transport";
 import { Turns } from "./turns";
 import type {
@@ -41,6 +45,8 @@ import type {
 const DEFAULT_TIMEOUT_MS = 20_000;
 /** How long a node recognizes a retry by its id. */
 const MAX_TIMEOUT_MS = 120_000;
+/** How long a page waits for its offset. */
+const OFFSET_TIMEOUT_MS = 1000;
 /** A retry with less time than this would only make the outcome unknown. */
 const MIN_ATTEMPT_MS = 50;
 const UNSENT_MESSAGE = "the call was not sent, because the earlier ones have not succeeded in time";
@@ -60,8 +66,9 @@ export class Api<Events = AnyEvents> {
   /** Separate, because a node that is too slow for a probe may still confirm a call. */
   private readonly probes: QuorumSearch;
   private readonly pools: ReadonlyMap<string, Pool>;
-  /** Separate, so that neither an import nor a wait for acknowledgements delays a logout. */
-  private readonly turns = { emits: new Turns(), acks: new Turns(), others: new Turns() };
+  /** Separate, so that calls of one kind, such as an import or many streams, delay neither a logout nor a page. */
+  private readonly turns = { emits: new Turns(), acks: new Turns(), polls: new Turns(), offsets: new Turns(), others: new Turns() };
+  private readonly batcher = new Batcher((call) => this.run(call, this.turns.emits, WRITE_TIMEOUT_MS));
   private readonly timeoutMs: number;
   /** A function, so that logging the client does not show the key. */
   private readonly key: () => string;
@@ -155,8 +162,31 @@ export class Api<Events = AnyEvents> {
 
   /** Returns one page of a recoverable room's events. */
   async history(room: string, query: HistoryQuery = {}): Promise<History<Events>> {
-    const path = encodePath`/rooms/${room}/history` + encodeQuery(query);
-    return await this.run(new ClusterCall({ method: "GET", path, expects: "events" }));
+    return await this.run(historyCall(room, query));
+  }
+
+  /** Returns the offset after a recoverable room's newest event, or `null` if no node tells it within a second. */
+  async offset(room: string, { namespace }: RoomOptions = {}): Promise<string | null> {
+    try {
+      const call = historyCall(room, { namespace, order: "newest", limit: 1 });
+      return (await this.run<History>(call, this.turns.offsets, Math.min(this.timeoutMs, OFFSET_TIMEOUT_MS))).upTo;
+    } catch (error) {
+      if (isOutage(error)) return null;
+      throw error;
+    }
+  }
+
+  /** Starts a stream in a new recoverable room, and then writes the source's chunks to it in the background. */
+  async startStream(room: string, source: StreamSource, { namespace, onError }: StreamOptions = {}): Promise<Stream> {
+    const log = this.streamLog(room, namespace);
+    await log.start();
+    const logError = (error: unknown): void => console.error(`tidings: the stream in ${room} has failed:`, error);
+    return { ended: new StreamWriter(log, this.batcher).run(source, onError ?? logError) };
+  }
+
+  /** Stops a stream, whichever process writes it. Has no effect on one that has ended. */
+  async stopStream(room: string, { namespace }: RoomOptions = {}): Promise<void> {
+    await this.streamLog(room, namespace).stop();
   }
 
   /** Deletes a room's stored events and last values. */
@@ -165,13 +195,19 @@ export class Api<Events = AnyEvents> {
     return await this.run(new SingleCall({ method: "DELETE", path, expects: "upTo" }));
   }
 
+  private streamLog(room: string, namespace: string | undefined): StreamLog {
+    const emit = (emit: Emit, timeoutMs?: number): Promise<Accepted> => this.run(new EmitCall(encodeEmit(emit)), this.turns.emits, timeoutMs);
+    const history = (room: string, query: HistoryQuery): Promise<History> => this.run(historyCall(room, query), this.turns.polls);
+    return new StreamLog({ emit, history }, { room, namespace });
+  }
+
   private send(address: string, request: Request, timeoutMs: number): Promise<Outcome> {
     return send(this.pools.get(address) as Pool, this.key(), request, timeoutMs);
   }
 
-  private run<Response>(call: Call): Promise<Response> {
+  private run<Response>(call: Call, turns = this.turnsOf(call), timeoutMs = this.timeoutMs): Promise<Response> {
     const calledAt = performance.now();
-    return this.turnsOf(call).run(this.timeoutMs + (call.ackTimeoutMs ?? 0), () => this.runInTurn<Response>(call, calledAt));
+    return turns.run(timeoutMs + (call.ackTimeoutMs ?? 0), () => this.runInTurn<Response>(call, turns, timeoutMs, calledAt));
   }
 
   private turnsOf(call: Call): Turns {
@@ -179,20 +215,20 @@ export class Api<Events = AnyEvents> {
     return isEmit(call) ? this.turns.emits : this.turns.others;
   }
 
-  private async runInTurn<Response>(call: Call, calledAt: number): Promise<Response> {
+  private async runInTurn<Response>(call: Call, turns: Turns, timeoutMs: number, calledAt: number): Promise<Response> {
     // The wait for a turn counts only while no call is answered, so that an outage fails all calls in time.
-    const deadline = Math.max(calledAt, this.turnsOf(call).answeredAt) + this.timeoutMs;
+    const deadline = Math.max(calledAt, turns.answeredAt) + timeoutMs;
     const attempts = new Attempts(this.nodes);
     const isTooLate = performance.now() > Math.max(calledAt + MIN_ATTEMPT_MS, deadline - MIN_ATTEMPT_MS);
     if (isTooLate) call.record({ error: new ApiError("connection_failed", UNSENT_MESSAGE) });
-    else await this.sendWithRetries(call, attempts, deadline);
+    else await this.sendWithRetries(call, turns, attempts, deadline);
     if (call instanceof ClusterCall && call.isIsolated) await this.searchForQuorum(call, attempts, deadline);
     const result = call.finish();
     if (result instanceof ApiError) throw result;
     return result as Response;
   }
 
-  private async sendWithRetries(call: Call, attempts: Attempts, deadline: number): Promise<void> {
+  private async sendWithRetries(call: Call, turns: Turns, attempts: Attempts, deadline: number): Promise<void> {
     const { ackTimeoutMs } = call;
     for (let remainingMs = Math.max(deadline - performance.now(), 1); remainingMs > 0; remainingMs = deadline - performance.now()) {
       const timeoutMs = ackTimeoutMs === undefined ? Math.min(remainingMs, attempts.timeoutMs) : remainingMs + ackTimeoutMs;
@@ -203,7 +239,7 @@ export class Api<Events = AnyEvents> {
       }
       const failure = call.record(outcome);
       if (!failure) {
-        this.turnsOf(call).answeredAt = performance.now();
+        turns.answeredAt = performance.now();
         if (isEmit(call) && "body" in outcome && outcome.isCutOff) await this.leaveCutOffNode(attempts.address, deadline);
         return;
       }
@@ -242,6 +278,10 @@ export class Api<Events = AnyEvents> {
       return;
     }
   }
+}
+
+function historyCall(room: string, query: HistoryQuery): ClusterCall {
+  return new ClusterCall({ method: "GET", path: encodePath`/rooms/${room}/history` + encodeQuery(query), expects: "events" });
 }
 
 function isEmit(call: Call): boolean {

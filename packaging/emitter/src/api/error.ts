@@ -1,3 +1,4 @@
+import { classifyCode } from "../failover";
 import type { Accepted, Acknowledged } from "./types";
 
 type Details = Partial<Pick<ApiError, "status" | "maybeApplied" | "id" | "unreachable" | "results">>;
@@ -25,4 +26,9 @@ export class ApiError extends Error {
     super(message);
     Object.assign(this, details);
   }
+}
+
+/** Returns whether a call has failed because no node could serve it in time. */
+export function isOutage(error: unknown): boolean {
+  return error instanceof ApiError && (["connection_failed", "no_response"].includes(error.code) || Boolean(classifyCode(error.code)));
 }

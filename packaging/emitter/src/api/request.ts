@@ -51,7 +51,7 @@ function encodeSegment(value: unknown): string {
   const json = encodeJson(value);
   const name: unknown = JSON.parse(json);
   // URLs resolve `.` and `..` even if they are percent-encoded, which would select another route.
-  const isValid = typeof name === "string" ? !/^\.{0,2}$|\p{Surrogate}/u.test(name) : Number.isSafeInteger(name);
+  const isValid = typeof name === "string" ? !/^\.{0,2}$/.test(name) && name.isWellFormed() : Number.isSafeInteger(name);
   if (isValid) return encodeURIComponent(name as string | number);
   const shown = json.startsWith("{") ? "an object" : value === undefined ? "undefined" : json;
   throw new ApiError("invalid_params", `${shown} cannot be used as a name or id in a path`);

@@ -22,9 +22,25 @@ module     what it is
 from .api.async_client import AsyncApi
 from .api.client import Api
 from .api.error import ApiError
+from .api.stream.asynchronous import AsyncStream
+from .api.stream.blocking import Stream
+from .api.stream.log import StreamStopped
 from .emitter import Emitter
 from .hooks import HookError, HookEvent, verify_hook
 from .reports import Dropped
 from .target import Target
 
-__all__ = ["Api", "ApiError", "AsyncApi", "Dropped", "Emitter", "HookError", "HookEvent", "Target", "verify_hook"]
+__all__ = [
+    "Api",
+    "ApiError",
+    "AsyncApi",
+    "AsyncStream",
+    "Dropped",
+    "Emitter",
+    "HookError",
+    "HookEvent",
+    "Stream",
+    "StreamStopped",
+    "Target",
+    "verify_hook",
+]

@@ -5,12 +5,17 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterable
+from functools import cached_property
 from typing import TYPE_CHECKING, overload
 
 from . import types
 from .base import BaseApi
 from .calls import Call, Response
+from .error import ApiError, is_outage
 from .retries import Retries, queue_of
+from .stream.asynchronous import AsyncStream
+from .stream.batcher import Batcher
+from .stream.log import StreamLog
 
 if TYPE_CHECKING:
     from .transport import AsyncTransport
@@ -74,6 +79,24 @@ class AsyncApi(BaseApi["AsyncTransport"]):
         """Returns one page of a recoverable room's events."""
         return await self._run(self._routes.history(room, query))
 
+    async def offset(self, room: str, *, namespace: str | None = None) -> str | None:
+        """Returns the offset after a recoverable room's newest event, or `None` if no node tells it within a second."""
+        try:
+            return (await self._run(self._routes.offset(room, namespace, self._timeout)))["upTo"]
+        except ApiError as error:
+            if is_outage(error):
+                return None
+            raise
+
+    def stream(self, room: str, *, namespace: str | None = None) -> AsyncStream:
+        """Returns a context manager that writes a stream to a new recoverable room."""
+        return AsyncStream(StreamLog(self._routes, room, namespace), self._run, self._batcher)
+
+    async def stop_stream(self, room: str, *, namespace: str | None = None) -> None:
+        """Stops a stream, whichever process writes it. Has no effect on one that has ended."""
+        log = StreamLog(self._routes, room, namespace)
+        log.check_stored(await self._run(log.stop()))
+
     async def delete_history(self, room: str, query: types.DeleteHistoryQuery | None = None) -> types.DeletedHistory:
         """Deletes a room's stored events and last values."""
         return await self._run(self._routes.delete_history(room, query))
@@ -87,6 +110,10 @@ class AsyncApi(BaseApi["AsyncTransport"]):
 
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
+
+    @cached_property
+    def _batcher(self) -> Batcher:
+        return Batcher(self._run)
 
     async def _run(self, call: Call[Response]) -> Response:
         transport, called_at = self._transport.get(), time.monotonic()

@@ -17,6 +17,11 @@ and a retry would seem to succeed as soon as the missing node counts as dead."""
 
 
 class Call(Generic[Response]):
+    queue: str | None = None
+    """Replaces the queue for calls of its kind."""
+    timeout: float | None = None
+    """Replaces the client's timeout."""
+
     def __init__(self, request: Request, ack_timeout: float | None = None) -> None:
         self.request = request
         """The request for the next attempt."""

@@ -9,7 +9,10 @@ from typing import TYPE_CHECKING, overload
 from . import types
 from .base import BaseApi
 from .calls import Call, Response
+from .error import ApiError, is_outage
 from .retries import Retries, queue_of
+from .stream.blocking import Stream
+from .stream.log import StreamLog
 
 if TYPE_CHECKING:
     from .transport import Transport
@@ -75,6 +78,24 @@ class Api(BaseApi["Transport"]):
     def history(self, room: str, query: types.HistoryQuery | None = None) -> types.History:
         """Returns one page of a recoverable room's events."""
         return self._run(self._routes.history(room, query))
+
+    def offset(self, room: str, *, namespace: str | None = None) -> str | None:
+        """Returns the offset after a recoverable room's newest event, or `None` if no node tells it within a second."""
+        try:
+            return self._run(self._routes.offset(room, namespace, self._timeout))["upTo"]
+        except ApiError as error:
+            if is_outage(error):
+                return None
+            raise
+
+    def stream(self, room: str, *, namespace: str | None = None) -> Stream:
+        """Returns a context manager that writes a stream to a new recoverable room."""
+        return Stream(StreamLog(self._routes, room, namespace), self._run)
+
+    def stop_stream(self, room: str, *, namespace: str | None = None) -> None:
+        """Stops a stream, whichever process writes it. Has no effect on one that has ended."""
+        log = StreamLog(self._routes, room, namespace)
+        log.check_stored(self._run(log.stop()))
 
     def delete_history(self, room: str, query: types.DeleteHistoryQuery | None = None) -> types.DeletedHistory:
         """Deletes a room's stored events and last values."""

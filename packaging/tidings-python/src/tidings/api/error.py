@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ..failover import classify_code
 from .types import Accepted, Acknowledged
 
 
@@ -28,3 +29,7 @@ class ApiError(Exception):
 
     def __str__(self) -> str:
         return f"{self.code}: {self.message}"
+
+
+def is_outage(error: ApiError) -> bool:
+    return error.code in ("connection_failed", "no_response") or classify_code(error.code) is not None

@@ -34,6 +34,8 @@ class SharedState:
 
 def queue_of(call: Call[Response]) -> str:
     """Names the queue of a call. Neither an import nor a wait for acknowledgements may delay a logout."""
+    if call.queue:
+        return call.queue
     if call.ack_timeout is not None:
         return "acks"
     return "emits" if isinstance(call, (EmitCall, BatchCall)) else "others"
@@ -47,7 +49,7 @@ class Retries(Generic[Response]):
         self._nodes, self._search, self._probes = shared.nodes, shared.search, shared.probes
         self._attempts = Attempts(shared.nodes)
         # The wait for a turn counts only while no call is answered, so that an outage fails all calls in time.
-        self._deadline = max(called_at, shared.answered_at.get(queue_of(call), called_at)) + timeout
+        self._deadline = max(called_at, shared.answered_at.get(queue_of(call), called_at)) + (call.timeout or timeout)
         # Set once an emit has succeeded at a node that is cut off.
         self._is_probing = False
         # Once a node has responded that it is isolated: the address that is being tried, and those that remain.

@@ -26,6 +26,7 @@ from .outcome import Request
 from .types import DeletedHistory, History, LoggedOut, Presence, Session
 
 MAX_ACK_TIMEOUT_MS = 60_000
+OFFSET_TIMEOUT_SECONDS = 1.0
 
 Fields = Mapping[str, Any]
 
@@ -38,7 +39,7 @@ class Routes:
         if not isinstance(emit, Mapping):
             raise ApiError("invalid_params", "an emit must be a dict, with keys such as room, event and data")
         emit_id = secrets.token_urlsafe(16) if emit.get("id") is None else emit["id"]
-        return EmitCall(emit_id, self._json({**emit, "id": emit_id}), _read_ack_timeout(emit.get("ack")))
+        return EmitCall(emit_id, self.encode({**emit, "id": emit_id}), _read_ack_timeout(emit.get("ack")))
 
     def emit_batch(self, emits: Iterable[Fields]) -> BatchCall:
         return BatchCall([self.emit(emit) for emit in emits])
@@ -46,7 +47,7 @@ class Routes:
     def create_session(self, session: Fields) -> Call[Session]:
         # Without an id, each attempt leaves an unused session behind.
         has_id = isinstance(session, Mapping) and bool(session.get("sessionID"))
-        return ClusterCall(Request("POST", "/sessions", self._json(session), "sessionID"), is_idempotent=has_id)
+        return ClusterCall(Request("POST", "/sessions", self.encode(session), "sessionID"), is_idempotent=has_id)
 
     def get_session(self, session_id: str) -> Call[Session]:
         return GetSessionCall(Request("GET", self._path("sessions", session_id), expects="sessionID"))
@@ -61,16 +62,16 @@ class Routes:
         return ConfirmedCall(Request("DELETE", self._path("users", user_id, "devices", device)))
 
     def join(self, room: str, members: Fields) -> SocketActionCall:
-        return SocketActionCall(self._path("rooms", room, "join"), self._json(members))
+        return SocketActionCall(self._path("rooms", room, "join"), self.encode(members))
 
     def leave(self, room: str, members: Fields) -> SocketActionCall:
-        return SocketActionCall(self._path("rooms", room, "leave"), self._json(members))
+        return SocketActionCall(self._path("rooms", room, "leave"), self.encode(members))
 
     def disconnect_user(self, user_id: str, options: Fields | None) -> SocketActionCall:
-        return SocketActionCall(self._path("users", user_id, "disconnect"), self._json(options or {}))
+        return SocketActionCall(self._path("users", user_id, "disconnect"), self.encode(options or {}))
 
     def disconnect_socket(self, socket_id: str, options: Fields | None) -> SocketActionCall:
-        return DisconnectSocketCall(self._path("sockets", socket_id, "disconnect"), self._json(options or {}))
+        return DisconnectSocketCall(self._path("sockets", socket_id, "disconnect"), self.encode(options or {}))
 
     def presence(self, room: str, query: Fields | None) -> Call[Presence]:
         path = self._path("rooms", room, "presence") + _encode_query(query)
@@ -80,10 +81,15 @@ class Routes:
         path = self._path("rooms", room, "history") + _encode_query(query)
         return ClusterCall(Request("GET", path, expects="events"))
 
+    def offset(self, room: str, namespace: str | None, timeout: float) -> Call[History]:
+        call = self.history(room, {"namespace": namespace, "order": "newest", "limit": 1})
+        call.queue, call.timeout = "offsets", min(timeout, OFFSET_TIMEOUT_SECONDS)
+        return call
+
     def delete_history(self, room: str, query: Fields | None) -> Call[DeletedHistory]:
         return Call(Request("DELETE", self._path("rooms", room, "history") + _encode_query(query), expects="upTo"))
 
-    def _json(self, value: object) -> str:
+    def encode(self, value: object) -> str:
         try:
             return self._serializer.dumps(value)
         except Exception as error:  # The application's encoder may raise anything.
@@ -91,7 +97,7 @@ class Routes:
 
     def _path(self, *segments: object) -> str:
         # As in a body, so that a UUID works, and `None` does not become a name.
-        names = json.loads(self._json(segments))
+        names = json.loads(self.encode(segments))
         for name in names:
             # URLs resolve `.` and `..`, which would select another route.
             if type(name) not in (str, int) or re.search(r"\A\.{0,2}\Z|[\ud800-\udfff]", str(name)):

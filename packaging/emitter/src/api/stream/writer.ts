@@ -1,0 +1,125 @@
+/** Moves the chunks of one source into a stream's room, until either of them ends. */
+import { ApiError, isOutage } from "../error";
+import { encodeJson } from "../request";
+import type { Batcher } from "./batcher";
+import type { StreamLog } from "./log";
+import type { StreamOutcome, StreamSource } from "./types";
+
+/** Leaves time for a failover before readers give up, after 15 s. */
+const HEARTBEAT_INTERVAL_MS = 3000;
+/** Leaves time for the request within the second in which a stop takes effect. */
+const POLL_INTERVAL_MS = 700;
+/** The source waits while this much JSON is unsent. */
+const MAX_PENDING_LENGTH = 32 * 1024;
+
+export class StreamWriter {
+  private readonly controller = new AbortController();
+  private pending: string[] = [];
+  private pendingLength = 0;
+  private hasSourceEnded = false;
+  private failure?: { error: unknown };
+  private pollTimer?: ReturnType<typeof setTimeout>;
+  private wakeSender?: () => void;
+  private wakeSource?: () => void;
+
+  constructor(
+    private readonly log: StreamLog,
+    private readonly batcher: Batcher,
+  ) {}
+
+  async run(source: StreamSource, onError: (error: unknown) => void): Promise<StreamOutcome> {
+    this.watch();
+    // Not awaited, because a source that ignores its signal may never yield again.
+    void this.consume(source);
+    let isReachable = true;
+    try {
+      await this.sendChunks();
+    } catch (error) {
+      isReachable = !isOutage(error);
+      this.failure ??= { error };
+      this.abort(error);
+    }
+    clearTimeout(this.pollTimer);
+    this.pollTimer = undefined;
+    if (isReachable && !this.log.outcome) await this.sendEnd();
+    if (this.failure) onError(this.failure.error);
+    return this.log.outcome ?? (this.failure ? "failed" : "finished");
+  }
+
+  private watch(): void {
+    if (this.log.outcome) return this.abort(new DOMException("the stream was stopped", "AbortError"));
+    this.pollTimer = setTimeout(async () => {
+      await this.log.poll();
+      if (this.pollTimer) this.watch();
+    }, POLL_INTERVAL_MS);
+  }
+
+  private abort(reason: unknown): void {
+    this.controller.abort(reason);
+    this.wakeSender?.();
+    this.wakeSource?.();
+  }
+
+  private async consume(source: StreamSource): Promise<void> {
+    const { signal } = this.controller;
+    try {
+      if (typeof source === "function") signal.throwIfAborted();
+      const chunks = typeof source === "function" ? await source(signal) : source;
+      // Unlike iteration, a pipe also cancels a stream that is silent.
+      if (chunks instanceof ReadableStream) await chunks.pipeTo(new WritableStream({ write: (chunk) => this.write(chunk) }), { signal });
+      else for await (const chunk of chunks) await this.write(chunk);
+    } catch (error) {
+      if (!signal.aborted) this.failure ??= { error };
+      this.controller.abort(error);
+    }
+    this.hasSourceEnded = true;
+    this.wakeSender?.();
+  }
+
+  private async write(chunk: unknown): Promise<void> {
+    this.controller.signal.throwIfAborted();
+    if (ArrayBuffer.isView(chunk) || chunk instanceof ArrayBuffer) {
+      throw new ApiError("invalid_params", "a chunk must be text or JSON; pipe bytes through a TextDecoderStream");
+    }
+    const json = encodeJson(chunk);
+    this.pending.push(json);
+    this.pendingLength += json.length;
+    this.wakeSender?.();
+    if (this.pendingLength >= MAX_PENDING_LENGTH) await new Promise<void>((resolve) => (this.wakeSource = resolve));
+    this.controller.signal.throwIfAborted();
+  }
+
+  /** Keeps one event in flight, and so the chunks in order through retries. An event without chunks is a heartbeat. */
+  private async sendChunks(): Promise<void> {
+    const isOver = (): boolean => Boolean(this.log.outcome) || (this.hasSourceEnded && this.pending.length === 0);
+    while (!isOver()) {
+      if (this.pending.length === 0) await this.waitForSource();
+      if (!isOver()) await this.batcher.send(() => this.log.encodeChunks(this.takePending()));
+    }
+  }
+
+  private async waitForSource(): Promise<void> {
+    const { promise, resolve } = Promise.withResolvers<void>();
+    const timer = setTimeout((this.wakeSender = resolve), HEARTBEAT_INTERVAL_MS);
+    await promise;
+    clearTimeout(timer);
+    this.wakeSender = undefined;
+  }
+
+  private takePending(): string[] {
+    const { pending } = this;
+    [this.pending, this.pendingLength] = [[], 0];
+    this.wakeSource?.();
+    return pending;
+  }
+
+  private async sendEnd(): Promise<void> {
+    try {
+      await this.log.end(this.failure ? "failed" : "finished");
+      // A stop may have come first.
+      await this.log.poll();
+    } catch (error) {
+      this.failure ??= { error };
+    }
+  }
+}
