@@ -12,7 +12,7 @@ function licenceNotice(folder) {
 }
 
 for (const [outfile, format] of Object.entries(FORMATS)) {
-  const options = { entryPoints: ["src/index.ts"], bundle: true, minify: true, target: "es2022", metafile: true, write: false };
+  const options = { entryPoints: ["src/index.ts"], bundle: true, minify: true, target: "es2025", metafile: true, write: false };
   const { metafile, outputFiles } = await build({ ...options, ...format, outfile });
   const folders = Object.keys(metafile.inputs).map((path) => /^.*node_modules\/(@[^/]+\/)?[^/]+/.exec(path)?.[0] ?? ".");
   const notices = [...new Set([".", ...folders])].map(licenceNotice);

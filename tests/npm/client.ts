@@ -1,5 +1,5 @@
 // Uses of @tidings/client that must compile, or must not. tests/npm/check does not run this file.
-import { connect, type Status, type SubscriptionStatus } from "@tidings/client";
+import { connect, type Members, type Status, StreamError, type SubscriptionStatus } from "@tidings/client";
 import { usePresence, useStatus, useSubscription } from "@tidings/client/react";
 
 const client = connect("http://127.0.0.1:8080", { getToken: async () => "token", transports: ["websocket"] });
@@ -30,4 +30,13 @@ client.subscribe<BoardEvents>("board", params, { onEvent: (name) => name === "de
 client.subscribe<BoardEvents>("board", params, { onEvent: (name) => name === "added" });
 client.subscribe("board", params, { onEvent: (name: "added", card: Card) => name + card.title });
 export const title: string | undefined = usePresence<Card>(client, "board", params).members[0].claims?.title;
+export const chunks: ReadableStream<Card> = client.readStream<Card>("answer", params);
+export const code: string = new StreamError("stopped", "").code;
+client.subscribe("board", params, {
+  load: async ({ signal }) => ({ offset: null, state: [{ title: String(signal.aborted) }] }),
+  onState: (cards) => cards[0].title,
+  onPresence: ({ count }: Members) => count,
+}).send("typing");
+// @ts-expect-error The offset is missing.
+client.subscribe("board", params, { load: () => ({ state: 1 }) });
 export const refreshed: Promise<void> = client.refresh();

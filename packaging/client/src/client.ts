@@ -2,11 +2,19 @@
 import { io, type Socket } from "socket.io-client";
 import { reportHandshakeErrors } from "./handshake-errors.js";
 import { Listener } from "./listener.js";
+import { LiveState } from "./live-state.js";
 import { Login } from "./login.js";
+import type { Reply } from "./protocol.js";
+import { StreamError, StreamReader } from "./stream.js";
 import { Subscriptions } from "./subscriptions.js";
-import type { ClientError, ConnectOptions, Status, SubscribeOptions, Unsubscribe } from "./types.js";
+import type { ClientError, ConnectOptions, Handle, Status, SubscribeOptions, Unsubscribe } from "./types.js";
 
-const SUBSCRIBE_OPTIONS = ["after", "last", "all", "onEvent", "onReset", "onSubscribed", "onStatus", "onError"];
+const SUBSCRIBE_OPTIONS = ["after", "last", "all", "load", "onState", "onEvent", "onPresence", "onReset", "onSubscribed", "onStatus", "onError"];
+/** How long a sent event's refusal is waited for. A hook need not acknowledge at all. */
+const SEND_TIMEOUT_MS = 60_000;
+
+/** The open clients that have a `clientId`. */
+const clientsById = new Map<string, Client>();
 
 export interface Client {
   /** The Socket.IO socket, for sending events and for those that belong to no subscription. */
@@ -14,7 +22,12 @@ export interface Client {
   readonly status: Status;
   /** Subscribes to a channel until the returned function is called. */
   subscribe<Events = unknown, Snapshot = unknown>(channel: string, params?: object, options?: SubscribeOptions<Events, Snapshot>): Unsubscribe;
-  /** Updates the login now, with a new token from `getToken` or by its cookie. Resolves when that is done; failures go to `onError`. */
+  /** Returns all chunks of the stream in a subscription's room. Unless that finishes, they end with a `StreamError`. */
+  readStream<Chunk = string>(channel: string, params?: object): ReadableStream<Chunk>;
+  /**
+   * Updates the login now, with a new token from `getToken` or by its cookie, and asks again for the rooms of removed
+   * subscriptions. Resolves once the login is updated; failures go to `onError`.
+   */
   refresh(): Promise<void>;
   /** Reports each change of `status` until the returned function is called. */
   onStatus(observer: (status: Status) => void): () => void;
@@ -24,10 +37,14 @@ export interface Client {
 
 /** Connects to a node. A path in `url` names the namespace. */
 export function connect(url: string, options: ConnectOptions = {}): Client {
-  const { onError = logError } = options;
+  const { onError = logError, clientId } = options;
+  if (clientId !== undefined) clientsById.get(clientId)?.close();
   const socket = io(url, { ...options, forceNew: true, retries: 0, autoConnect: false });
   if (!options.parser) liftParserLimits(socket);
   const observers = new Set<(status: Status) => void>();
+  /** The subscriptions with `load`, which may have no subscription of their own yet. */
+  const liveStates = new Set<LiveState>();
+  const readers = new Set<StreamReader<unknown>>();
   let status: Status = "connecting";
 
   function setStatus(next: Status): void {
@@ -38,7 +55,23 @@ export function connect(url: string, options: ConnectOptions = {}): Client {
 
   function handleLogout(): void {
     if (status !== "logged out") subscriptions.reset();
+    for (const reader of [...readers]) reader.end(new StreamError("logged_out", "the client is logged out"));
     setStatus("logged out");
+  }
+
+  /** Returns whether it has begun a connection. */
+  function connectIfLoggedOut(): boolean {
+    const isLoggedOut = status === "logged out" && !socket.active;
+    if (isLoggedOut) socket.connect();
+    return isLoggedOut;
+  }
+
+  /** Returns a function that subscribes to these rooms. The user may have logged in since the last attempt. */
+  function prepare(channel: string, params: object = {}): (handlers: SubscribeOptions) => Handle {
+    if (status === "closed") throw new Error("the client is closed");
+    connectIfLoggedOut();
+    const copy = JSON.parse(JSON.stringify(params ?? {}));
+    return (handlers) => subscriptions.add(channel, copy, handlers, new Listener(handlers, onError));
   }
 
   const subscriptions = new Subscriptions(socket, () => setStatus("live"));
@@ -53,37 +86,63 @@ export function connect(url: string, options: ConnectOptions = {}): Client {
     if (reason === "io server disconnect") handleLogout();
     else setStatus("reconnecting");
   });
+  // The node's refusal of an event without an acknowledgement.
+  socket.on("error", (error?: ClientError, ...rest) => typeof error?.code === "string" && rest.length === 0 && onError(error));
   reportHandshakeErrors(socket, onError);
   // The first attempt had to wait for `Login`, which loads the token ahead of it.
   if (options.autoConnect !== false) enableAutoConnect(socket);
 
-  return {
+  const client: Client = {
     socket,
     get status(): Status {
       return status;
     },
-    subscribe(channel: string, params?: object, handlers: object = {}): Unsubscribe {
-      if (status === "closed") throw new Error("the client is closed");
+    subscribe(channel: string, params?: object, typedHandlers: object = {}): Unsubscribe {
+      const handlers: SubscribeOptions = typedHandlers;
+      const subscribe = prepare(channel, params);
       warnOfUnknownOptions(handlers);
-      const listener = new Listener(handlers, onError);
-      const unsubscribe = subscriptions.add(channel, params ?? {}, handlers, listener);
-      return Object.defineProperty(unsubscribe, "status", { get: () => listener.status }) as Unsubscribe;
+      const handle = handlers.load ? new LiveState(subscribe, handlers, onError) : subscribe(handlers);
+      if (handle instanceof LiveState) liveStates.add(handle);
+      const unsubscribe = (): void => {
+        liveStates.delete(handle as LiveState);
+        handle.close();
+      };
+      const report = (error: ClientError): void => handle.report(error);
+      const send = (name: string, data?: unknown): void => handle.rooms.forEach((room) => sendEvent(socket, name, { room, data }, report));
+      const setPresence = (state: unknown): void => subscriptions.presence.set(handle, state);
+      return Object.defineProperty(Object.assign(unsubscribe, { send, setPresence }), "status", { get: () => handle.status }) as Unsubscribe;
+    },
+    readStream<Chunk>(channel: string, params?: object): ReadableStream<Chunk> {
+      const reader: StreamReader<Chunk> = new StreamReader(prepare(channel, params), { onEnd: () => readers.delete(reader), onError });
+      readers.add(reader);
+      return reader.stream;
     },
     async refresh(): Promise<void> {
-      if (status === "logged out" && !socket.active) socket.connect();
-      else await login.refresh();
+      if (!connectIfLoggedOut()) await login.refresh();
+      subscriptions.forgetRemovals();
     },
     onStatus(observer: (status: Status) => void): () => void {
       observers.add(observer);
       return () => void observers.delete(observer);
     },
     close(): void {
+      if (clientId !== undefined && clientsById.get(clientId) === client) clientsById.delete(clientId);
+      for (const reader of [...readers]) reader.end(new StreamError("closed", "the client is closed"));
+      for (const liveState of liveStates) liveState.close();
       subscriptions.close();
       login.cancel();
       setStatus("closed");
       socket.disconnect();
     },
   };
+  if (clientId !== undefined) clientsById.set(clientId, client);
+  return client;
+}
+
+function sendEvent(socket: Socket, name: string, argument: object, onRefusal: (error: ClientError) => void): void {
+  socket.timeout(SEND_TIMEOUT_MS).emit(name, argument, (_: Error | null, reply?: Reply) => {
+    if (reply?.ok === false) onRefusal(reply.error);
+  });
 }
 
 /** Connects the socket, and those that its manager later creates for other namespaces. */

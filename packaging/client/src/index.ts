@@ -1,2 +1,15 @@
 export { type Client, connect } from "./client.js";
-export type { ClientError, ConnectOptions, Params, Status, Subscribed, SubscribeOptions, SubscriptionStatus, Unsubscribe } from "./types.js";
+export { StreamError } from "./stream.js";
+export type {
+  ClientError,
+  ConnectOptions,
+  Loaded,
+  Member,
+  Members,
+  Params,
+  Status,
+  Subscribed,
+  SubscribeOptions,
+  SubscriptionStatus,
+  Unsubscribe,
+} from "./types.js";

@@ -1,4 +1,5 @@
 // The handlers of one `subscribe` call, and the order in which they run.
+import { applyPresence, type Lists, membersOf, type PresenceData } from "./presence.js";
 import type { RoomEvent } from "./protocol.js";
 import type { Ack, ClientError, SubscribeOptions, SubscriptionStatus } from "./types.js";
 
@@ -7,6 +8,7 @@ export class Listener {
   /** A `stale` listener may have missed events, and needs a reset before it gets any more. */
   private state: "new" | "live" | "stale" | "closed" = "new";
   private loading?: AbortController;
+  private lists: Lists = new Map();
 
   constructor(
     private readonly handlers: SubscribeOptions,
@@ -42,7 +44,15 @@ export class Listener {
   }
 
   deliver({ name, args }: RoomEvent): void {
+    if (this.isLive && this.handlers.onPresence && name.startsWith("presence:")) {
+      this.setLists(applyPresence(this.lists, name, Object(args[0]) as PresenceData));
+    }
     if (this.isLive) void this.call(() => this.handlers.onEvent?.(name, ...args));
+  }
+
+  /** Drops the members of rooms that the subscription is no longer in. */
+  forgetMembers(rooms = [...this.lists.keys()]): void {
+    if (rooms.some((room) => this.lists.has(room))) this.setLists(new Map([...this.lists].filter(([room]) => !rooms.includes(room))));
   }
 
   markStale(): void {
@@ -56,6 +66,7 @@ export class Listener {
   }
 
   resetIfStale(): void {
+    if (this.state === "stale") this.forgetMembers();
     if (this.state === "stale") void this.call(() => this.handlers.onReset?.());
   }
 
@@ -71,6 +82,12 @@ export class Listener {
   close(): void {
     this.state = this.status = "closed";
     this.loading?.abort();
+  }
+
+  private setLists(lists: Lists): void {
+    if (lists === this.lists || this.isClosed) return;
+    this.lists = lists;
+    void this.call(() => this.handlers.onPresence?.(membersOf(lists)));
   }
 
   /** Runs a handler at once, so that its failure affects no other listener. Resolves to whether it succeeded. */

@@ -137,6 +137,8 @@ export class Login {
     if (code === "expired_token" && this.connector) this.retry(MAX_EXPIRED_DELAY_MS);
     else if (code === "rate_limited" || code === "unavailable") this.retry(MAX_UNAVAILABLE_DELAY_MS);
     else this.events.onRejected();
+    // The next token may be valid, as after a rotation of keys.
+    if (code === "invalid_token" && this.connector && !this.socket.active) this.retry(MAX_EXPIRED_DELAY_MS);
     this.events.onError({ code, message });
   }
 

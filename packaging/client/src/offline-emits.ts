@@ -4,7 +4,7 @@
 // and acknowledgements work as usual.
 import type { Socket } from "socket.io-client";
 import type { Liveness } from "./liveness.js";
-import { LEAVE_EVENT, type Packet, PACKET_TYPE } from "./protocol.js";
+import { LEAVE_EVENT, type Packet, PACKET_TYPE, SET_PRESENCE_EVENT } from "./protocol.js";
 
 interface SocketInternals {
   emitBuffered(): void;
@@ -49,5 +49,5 @@ export function holdOfflineEmits(socket: Socket, liveness: Liveness): () => void
 function isApplicationEvent({ type, data }: Packet): boolean {
   if (type !== PACKET_TYPE.event) return false;
   const name = String(data[0]);
-  return name !== LEAVE_EVENT && name !== "auth:refresh" && !name.startsWith("subscribe:");
+  return ![LEAVE_EVENT, SET_PRESENCE_EVENT, "auth:refresh"].includes(name) && !name.startsWith("subscribe:");
 }

@@ -3,6 +3,7 @@ import type { Socket } from "socket.io-client";
 import type { Ack, ClientError } from "./types.js";
 
 export const LEAVE_EVENT = "rooms:leave";
+export const SET_PRESENCE_EVENT = "presence:set";
 /** Number of requests that the node counts as one event. */
 export const MAX_BATCH_SIZE = 100;
 export const PACKET_TYPE = { connect: 0, disconnect: 1, event: 2 };

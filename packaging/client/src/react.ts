@@ -1,17 +1,16 @@
 // React hooks for a client.
-import { useEffect, useInsertionEffect, useMemo, useRef, useState, useSyncExternalStore } from "react";
+import { useCallback, useEffect, useInsertionEffect, useRef, useState, useSyncExternalStore } from "react";
 import type { Client } from "./client.js";
-import { applyPresence, type Lists, type Member, membersOf } from "./presence.js";
 import { subscriptionKey } from "./subscription.js";
-import type { ClientError, Status, SubscribeOptions, SubscriptionStatus } from "./types.js";
+import type { ClientError, Loaded, Member, Members, Status, SubscribeOptions, SubscriptionStatus, Unsubscribe } from "./types.js";
 
 export type { Member };
 
-export interface Presence<Claims = Record<string, unknown>> {
-  members: Member<Claims>[];
-  /** Number of users, which in a large room exceeds the listed `members`. */
-  count: number;
-  status: SubscriptionStatus;
+const NOBODY: Members = { members: [], count: 0 };
+
+type HookHandle = Pick<Unsubscribe, "status" | "send">;
+
+export interface Presence<Claims = Record<string, unknown>, State = unknown> extends Members<Claims, State>, HookHandle {
   /** The last error, until the subscription starts again. */
   error?: ClientError;
 }
@@ -24,9 +23,13 @@ export function useSubscription<Events = unknown, Snapshot = unknown>(
   client: Client,
   channel: string,
   params: object | null,
-  typedOptions: SubscribeOptions<Events, Snapshot>,
+  options: SubscribeOptions<Events, Snapshot>,
 ): SubscriptionStatus {
-  const options = typedOptions as SubscribeOptions;
+  return useHandle(client, channel, params, options as SubscribeOptions).status;
+}
+
+function useHandle(client: Client, channel: string, params: object | null, options: SubscribeOptions, presenceState?: unknown): HookHandle {
+  const subscription = useRef<Unsubscribe>(undefined);
   const [reported, setReported] = useState<{ key: string | null; status: SubscriptionStatus }>();
   const key = params === null ? null : subscriptionKey(channel, params ?? {}, options);
   const latest = useRef({ key, options });
@@ -50,9 +53,16 @@ export function useSubscription<Events = unknown, Snapshot = unknown>(
     if (params === null) return;
     // An event can arrive between a render with other parameters and this effect's cleanup.
     const handlers = (): SubscribeOptions => (latest.current.key === key ? latest.current.options : {});
-    return client.subscribe(channel, params, {
-      ...options,
-      after: options.after === spentAfter.current ? undefined : options.after,
+    const { after, ...others } = options;
+    const isSpent = Boolean(after) && after === spentAfter.current;
+    subscription.current = client.subscribe(channel, params, {
+      ...(isSpent ? others : options),
+      load: options.load && ((context) => (handlers().load ?? options.load)?.(context) as Promise<Loaded>),
+      onState: options.onState && ((state) => {
+        hasStarted.current = true;
+        handlers().onState?.(state);
+      }),
+      onPresence: options.onPresence && ((presence) => handlers().onPresence?.(presence)),
       onEvent: (name, ...args) => handlers().onEvent?.(name, ...args),
       onReset: () => handlers().onReset?.(),
       onError: options.onError && ((error) => handlers().onError?.(error)),
@@ -65,26 +75,31 @@ export function useSubscription<Events = unknown, Snapshot = unknown>(
         return handlers().onSubscribed?.(subscribed);
       },
     });
+    return subscription.current;
   }, [client, key]);
-  if (key === null) return "closed";
-  return reported?.key === key ? reported.status : "subscribing";
+  useEffect(() => subscription.current?.setPresence(presenceState), [client, key, JSON.stringify(presenceState)]);
+  const send = useCallback<HookHandle["send"]>((name, data) => subscription.current?.send(name, data), []);
+  if (key === null) return { status: "closed", send };
+  return { status: reported?.key === key ? reported.status : "subscribing", send };
 }
 
-/** Subscribes to a channel with `presence = true`, and returns the users in its rooms. */
-export function usePresence<Claims = Record<string, unknown>>(client: Client, channel: string, params: object | null): Presence<Claims> {
-  const [lists, setLists] = useState<Lists<Claims>>(new Map());
+/** Subscribes to a channel with `presence = true`, and returns the users in its rooms. `state` is this connection's. */
+export function usePresence<Claims = Record<string, unknown>, State = unknown>(
+  client: Client,
+  channel: string,
+  params: object | null,
+  state?: State,
+): Presence<Claims, State> {
+  const [presence, setPresence] = useState<Members>(NOBODY);
   const [error, setError] = useState<ClientError>();
   useEffect(() => setError(undefined), [client, params && subscriptionKey(channel, params, {})]);
-  const status = useSubscription(client, channel, params, {
-    onEvent: (name, data) => name.startsWith("presence:") && setLists((shown) => applyPresence(shown, name, data ?? {})),
-    onReset: () => setLists(new Map()),
+  const { status, send } = useHandle(client, channel, params, {
+    onPresence: setPresence,
+    onReset: () => setPresence(NOBODY),
     onSubscribed: ({ rejected }) => rejected.length || setError(undefined),
-    onError(failure) {
-      setError(failure);
-      setLists((shown) => new Map([...shown].filter(([room]) => !failure.rooms?.includes(room))));
-    },
-  });
-  return { ...useMemo(() => membersOf(lists), [lists]), status, error };
+    onError: setError,
+  }, state);
+  return { ...(presence as Members<Claims, State>), status, error, send };
 }
 
 /** Returns the client's status, and renders again when it changes. */

@@ -59,6 +59,7 @@ export class Subscription {
     this.key = subscriptionKey(channel, params, options);
     this.history = historyOf(options);
     this.after = options.after || undefined;
+    if ("after" in options && !options.after) listener.markRenderedStateStale();
   }
 
   get needsHistory(): boolean {
@@ -169,8 +170,7 @@ export class Subscription {
     const hasGap = this.after !== undefined && !ack.complete;
     this.after = undefined;
     if (hasGap) {
-      this.listener.markRenderedStateStale();
-      this.restart();
+      this.discardRenderedState();
     } else if (need === "start") {
       if (kept.length || !lost.length) this.start(ack, events);
     } else if (!isUnchanged || !ack.complete) {
@@ -185,6 +185,8 @@ export class Subscription {
     const isTemporary = TEMPORARY_CODES.includes(error.code);
     if (!isTemporary) [this.isJoined, this.joinedAhead, this.replay] = [false, [], undefined];
     if (!isTemporary && this.need === "resume") return this.restart();
+    // A template may have rendered a missing offset as "None". Any other cause recurs without it.
+    if (error.code === "invalid_params" && this.after !== undefined) return this.discardRenderedState();
     const isRepeated = isTemporary && this.refusal === error.code;
     this.refusal = error.code;
     // After `rate_limited`, the node names the pause.
@@ -211,7 +213,7 @@ export class Subscription {
     this.reportLoss(rooms, code);
   }
 
-  /** Joins the removed rooms again, along with an equal subscription that is new. */
+  /** Joins the removed rooms again, for a refresh or along with an equal subscription that is new. */
   forgetRemovals(): void {
     if (!this.removed?.size) return;
     this.removed = undefined;
@@ -226,6 +228,12 @@ export class Subscription {
     this.listener.markStale();
   }
 
+  private discardRenderedState(): void {
+    this.after = undefined;
+    this.listener.markRenderedStateStale();
+    this.restart();
+  }
+
   private start(ack: Ack, events: RoomEvent[]): void {
     this.load = "loading";
     this.listener.start(ack, events, (isLoaded) => {
@@ -238,12 +246,13 @@ export class Subscription {
 
   private reportLoss(rooms: string[], code: string): void {
     if (code === "removed") for (const room of rooms) this.removed?.add(room);
+    this.listener.forgetMembers(rooms);
     if (rooms.length) this.listener.report({ code, message: `no longer in ${rooms.join(", ")}`, rooms });
   }
 }
 
 /** Returns a time on a grid, so that retries share a batch. The grid differs between pages. */
-function retryTime(failures: number): number {
+export function retryTime(failures: number): number {
   const delay = Math.min(RETRY_STEP_MS * 2 ** failures, MAX_RETRY_DELAY_MS);
   return Math.ceil(performance.now() / delay + 0.5) * delay;
 }

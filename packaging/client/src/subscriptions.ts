@@ -3,10 +3,11 @@ import type { Socket } from "socket.io-client";
 import type { Listener } from "./listener.js";
 import { Liveness } from "./liveness.js";
 import { holdOfflineEmits } from "./offline-emits.js";
-import { LEAVE_EVENT, MAX_BATCH_SIZE, parseEvent, type Reply, type RoomEvent } from "./protocol.js";
+import { OwnPresence } from "./own-presence.js";
+import { LEAVE_EVENT, MAX_BATCH_SIZE, parseEvent, type Reply, type RoomEvent, SET_PRESENCE_EVENT } from "./protocol.js";
 import { Replay } from "./replay.js";
 import { Subscription } from "./subscription.js";
-import type { ClientError, SubscribeOptions } from "./types.js";
+import type { ClientError, Handle, Params, SubscribeOptions } from "./types.js";
 
 const UNSUPPORTED = { code: "unsupported", message: "the node is too old for this client" };
 
@@ -22,6 +23,10 @@ interface Request {
 }
 
 export class Subscriptions {
+  readonly presence = new OwnPresence(
+    (argument, onReply) => this.liveness.request(SET_PRESENCE_EVENT, [argument], onReply),
+    () => this.schedule(),
+  );
   private readonly all = new Set<Subscription>();
   private readonly requests = new Map<number, Request>();
   /** Rooms that requests have joined. */
@@ -55,18 +60,32 @@ export class Subscriptions {
     });
   }
 
-  add(channel: string, params: object, options: SubscribeOptions, listener: Listener): () => void {
-    const subscription = new Subscription(channel, JSON.parse(JSON.stringify(params)), options, listener, () => this.schedule());
+  add(channel: string, params: Params, options: SubscribeOptions, listener: Listener): Handle {
+    const subscription = new Subscription(channel, params, options, listener, () => this.schedule());
     // A component that remounts stays in its rooms.
     const equal = [...this.all].filter(({ key }) => key === subscription.key);
     for (const [name, state] of equal[0]?.rooms ?? []) subscription.rooms.set(name, { ...state });
     for (const other of equal) other.forgetRemovals();
     this.all.add(subscription);
     this.schedule();
-    return () => {
-      listener.close();
-      this.schedule();
+    const { socket } = this;
+    return {
+      get status() {
+        return listener.status;
+      },
+      get rooms() {
+        return socket.connected && listener.isLive && subscription.need !== "resume" ? [...subscription.rooms.keys()] : [];
+      },
+      report: (error) => listener.report(error),
+      close: () => {
+        listener.close();
+        this.schedule();
+      },
     };
+  }
+
+  forgetRemovals(): void {
+    this.forEach((subscription) => subscription.forgetRemovals());
   }
 
   handleConnect(isSameLogin: boolean): void {
@@ -80,6 +99,7 @@ export class Subscriptions {
     for (const room of [...this.leaves].flat()) this.joined.add(room);
     this.leaves.clear();
     this.requests.clear();
+    this.presence.handleDisconnect();
     this.schedule();
   }
 
@@ -125,6 +145,7 @@ export class Subscriptions {
     if (this.liveness.check()) this.sendDue(now, !isRejoined && this.socket.sendBuffer.length > 0);
     for (const it of [...this.all]) it.listener.setStatus(it.status(this.socket.connected));
     if (!this.liveness.check()) return;
+    this.presence.send(this.joined);
     if (this.restoring.length === 0 || now < this.pausedUntil) this.onRestored();
   }
 

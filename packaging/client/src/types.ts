@@ -9,6 +9,8 @@ export interface ConnectOptions extends Partial<ManagerOptions>, Omit<SocketOpti
   getToken?: () => Token | Promise<Token>;
   /** Receives all errors but those of subscriptions with their own `onError`. Default: logs. */
   onError?: (error: ClientError) => void;
+  /** Closes the earlier client with this id, such as the one that a module had before a hot reload. */
+  clientId?: string;
 }
 
 /** State of the connection. After `logged out`, `client.refresh()` connects again. */
@@ -24,6 +26,40 @@ export type SubscriptionStatus = "subscribing" | "loading" | "live" | "retrying"
 export interface Unsubscribe {
   (): void;
   readonly status: SubscriptionStatus;
+  /** Sends one of the channel's `client_events` to the other members. Dropped unless the subscription is in its rooms. */
+  send(name: string, data?: unknown): void;
+  /** Sets this connection's state in the rooms, and again after each reconnect. `null` clears it. */
+  setPresence(state: unknown): void;
+}
+
+/** A subscription, as the client's own code sees it. */
+export interface Handle {
+  readonly status: SubscriptionStatus;
+  /** The rooms that it is in now. */
+  readonly rooms: string[];
+  report(error: ClientError): void;
+  close(): void;
+}
+
+export interface Member<Claims = Record<string, unknown>, State = unknown> {
+  user: string;
+  /** The channel's `presence_claims`, if the user has any. */
+  claims?: Claims;
+  /** The state that one of the user's connections has set last. Other users write it, so do not trust it. */
+  state?: State;
+}
+
+export interface Members<Claims = Record<string, unknown>, State = unknown> {
+  /** Ordered by user id. */
+  members: Member<Claims, State>[];
+  /** Number of users, which in a large room exceeds the listed `members`. */
+  count: number;
+}
+
+export interface Loaded<State = unknown> {
+  state: State;
+  /** The room's offset from before the state was read, or `null` if the backend could not get it. */
+  offset: string | null;
 }
 
 /** The arguments of `onEvent`, given an interface like Socket.IO's: `{ name: (data: Data) => void }`. */
@@ -39,9 +75,19 @@ interface UntypedHandlers {
 /** With only the first type, TypeScript would reject a handler that omits arguments. */
 type TypedHandler<Events> = ((...event: EventArgs<Events>) => void) | CallableFunction;
 
+/** `Snapshot` is the type of the acknowledgement's snapshot, or of the state from `load`. */
 export interface SubscribeOptions<Events = unknown, Snapshot = unknown> {
-  /** The offset up to which a rendered page has the room's events. Later ones are delivered, or else `onReset` is called. */
+  /**
+   * The offset up to which a rendered page has the room's events. Later ones are delivered, or else `onReset` is called.
+   * `null` and `undefined` mean that the page could not get its offset, and also call `onReset`.
+   */
   after?: string | null;
+  /** Gets the state: at first unless `after` is given, and after each reset. Retried if it fails. */
+  load?(context: { signal: AbortSignal }): Loaded<Snapshot> | PromiseLike<Loaded<Snapshot>>;
+  /** Replaces the state with the one from `load`. The events after its offset follow. */
+  onState?(state: Snapshot): void;
+  /** Receives the users in the rooms after each change. The channel needs `presence = true`. */
+  onPresence?(presence: Members): void;
   /** Number of earlier events to get from each room. The channel needs `history = true`. */
   last?: number;
   /** Whether to get all earlier events that the node still has. */
@@ -54,7 +100,7 @@ export interface SubscribeOptions<Events = unknown, Snapshot = unknown> {
   onSubscribed?(subscribed: Subscribed<Snapshot>): unknown;
   /** Reports each change of the status, which starts as `subscribing`. */
   onStatus?(status: SubscriptionStatus): void;
-  /** Receives refusals, lost rooms and the exceptions of the other handlers. */
+  /** Receives refusals, also of sent events, lost rooms and the exceptions of the other handlers. */
   onError?(error: ClientError): void;
 }
 

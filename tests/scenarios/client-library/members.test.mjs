@@ -1,0 +1,79 @@
+// @tidings/client without React: presence, events between members, and the ways back after a logout or a removal.
+import assert from "node:assert/strict";
+import { isDeepStrictEqual } from "node:util";
+import { check, runChecks, until } from "../../clients/lib/check.mjs";
+import { atExit, startNode } from "../../clients/lib/node.mjs";
+import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
+import { apiOf, openClient, TIMEOUT_MS } from "../streams/support.mjs";
+
+const node = await startNode(atExit, `[channels.chat]
+rooms = ["chat:{id}"]
+open = true
+class = "recoverable"
+presence = true
+presence_claims = ["name"]
+client_events = ["typing"]
+${JWT_CONFIG}`);
+const api = apiOf(node);
+
+async function becomes(probe, expected) {
+  await until("equal", () => isDeepStrictEqual(probe(), expected), TIMEOUT_MS / 2).catch(() => assert.deepEqual(probe(), expected));
+}
+
+async function join(client, id) {
+  const page = { client, events: [], errors: [] };
+  page.chat = client.subscribe("chat", { id }, {
+    onPresence: (presence) => (page.presence = JSON.parse(JSON.stringify(presence))),
+    onEvent: (name, event) => name === "typing" && page.events.push([event.user, event.data]),
+    onError: ({ code }) => page.errors.push(code),
+  });
+  await becomes(() => page.chat.status, "live");
+  return page;
+}
+
+check("onPresence lists the members, and nobody after a removal, which a refresh undoes", async (defer) => {
+  const bob = await join(openClient(defer, node, "bob"), "list");
+  const ann = await join(openClient(defer, node, "ann", { getToken: () => hs256({ sub: "ann", name: "Ann" }).token }), "list");
+  const both = { members: [{ user: "ann", claims: { name: "Ann" } }, { user: "bob", claims: {} }], count: 2 };
+  await becomes(() => [ann.presence, bob.presence], [both, both]);
+  await api.leave("chat:list", { users: ["ann"] });
+  await becomes(() => [ann.chat.status, ann.presence, bob.presence], ["removed", { members: [], count: 0 }, { members: [both.members[1]], count: 1 }]);
+  await ann.client.refresh();
+  await becomes(() => [ann.chat.status, ann.presence, bob.presence], ["live", both, both]);
+});
+
+check("send reaches the room, drops what is sent offline, and refusals reach onError", async (defer) => {
+  const errors = [];
+  const cy = await join(openClient(defer, node, "cy", { onError: ({ code }) => errors.push(code) }), "send");
+  const di = await join(openClient(defer, node, "di"), "send");
+  cy.client.socket.disconnect();
+  cy.chat.send("typing", "offline");
+  cy.client.socket.connect();
+  await becomes(() => [cy.client.status, cy.chat.status], ["live", "live"]);
+  cy.chat.send("typing", { field: "title" });
+  cy.chat.send("shouting");
+  cy.client.socket.emit("typing", { room: "chat:other" });
+  await becomes(() => [di.events, cy.errors, errors], [[["cy", { field: "title" }]], ["unknown_event"], ["forbidden"]]);
+});
+
+check("an invalid token is followed by another attempt", async (defer) => {
+  const [tokens, statuses] = [[`${hs256({ sub: "ed" }).token}AAAA`], []];
+  const client = openClient(defer, node, "ed", { getToken: () => tokens.pop() ?? hs256({ sub: "ed" }).token });
+  client.onStatus((status) => statuses.push(status));
+  await becomes(() => statuses, ["logged out", "live"]);
+});
+
+check("a new subscription finds a login that the page has made since", async (defer) => {
+  let token = null;
+  const client = openClient(defer, node, "flo", { getToken: () => token });
+  await becomes(() => client.status, "logged out");
+  ({ token } = hs256({ sub: "flo" }));
+  await join(client, "login");
+});
+
+check("a client closes only the earlier one with its clientId", async (defer) => {
+  const clients = ["app", "other", undefined, "app", undefined].map((clientId) => openClient(defer, node, "gus", { clientId }));
+  await becomes(() => clients.map((it) => it.status), ["closed", "live", "live", "live", "live"]);
+});
+
+await runChecks();
