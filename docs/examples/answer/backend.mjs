@@ -1,28 +1,17 @@
-// Streams each answer into a room of its own, whether or not a page is listening.
-import { randomUUID } from "node:crypto";
+// Starts, resumes and stops answers. Each goes into a room of its own, whether or not a page is listening.
+import { compactDeltas } from "@tidings/emitter/api";
+import { addAnswer, findAnswer } from "./chats.mjs";
 import { generate } from "./model.mjs";
 
 export const NODE_COUNT = 3;
 
 /** @param {import("../lib/main.mjs").Context} context */
-export function start({ api, tidings, tidingsApi, killNode }) {
-  api.post("/answers", async (_, response) => {
-    const id = randomUUID();
-    const room = `answer:${response.locals.user}:${id}`;
-    let number = 0;
-    try {
-      // On a long-running node, a page would take an empty room for an expired answer.
-      await tidingsApi.emit({ room, event: "start", data: number++ });
-    } catch (error) {
-      return response.status(503).send(`The answer could not start: ${error.message}`);
-    }
-    response.status(202).send(id);
-    for await (const text of generate()) tidings.to(room).emit("piece", text, number++);
-    tidings.to(room).emit("done", number);
+export function start({ api, tidingsApi }) {
+  api.post("/chat", async ({ body }, response) => {
+    const { id, room } = addAnswer(response.locals.user, body.id);
+    await tidingsApi.startStream(room, async (signal) => (await generate(body.messages, signal)).pipeThrough(compactDeltas()));
+    response.json({ id });
   });
-
-  api.post("/kill", (_, response) => {
-    if (killNode()) return response.sendStatus(204);
-    response.status(409).send("One node is already dead, and the other two are the quorum.");
-  });
+  api.get("/chat/:chat/stream", findAnswer, (_, response) => response.json({ id: response.locals.answer.id }));
+  api.delete("/chat/:chat/stream", findAnswer, async (_, response) => response.json(await tidingsApi.stopStream(response.locals.answer.room)));
 }

@@ -1,19 +1,22 @@
-// A stand-in for a language model.
-import { setTimeout as sleep } from "node:timers/promises";
+// A stand-in for a language model, behind the AI SDK.
+import { convertToModelMessages, generateId, streamText, toUIMessageStream } from "ai";
+import { MockLanguageModelV4 } from "ai/test";
+import { generatePrimes } from "./primes.mjs";
 
-const PIECES = 2000;
+async function* generateParts() {
+  yield { type: "text-start", id: "0" };
+  for await (const delta of generatePrimes()) yield { type: "text-delta", id: "0", delta };
+  yield { type: "text-end", id: "0" };
+  yield { type: "finish", finishReason: { unified: "stop" }, usage: { inputTokens: {}, outputTokens: {} } };
+}
 
 /**
- * Yields the first 2,000 primes, one per piece.
- * @param {number} [intervalMs]
- * @returns {AsyncGenerator<string>}
+ * @param {import("ai").UIMessage[]} messages
+ * @param {AbortSignal} abortSignal
+ * @returns {Promise<ReadableStream<import("ai").UIMessageChunk>>}
  */
-export async function* generate(intervalMs = 15) {
-  const primes = [];
-  for (let candidate = 2; primes.length < PIECES; candidate++) {
-    if (primes.some((prime) => candidate % prime === 0)) continue;
-    primes.push(candidate);
-    await sleep(intervalMs);
-    yield `${candidate} `;
-  }
+export async function generate(messages, abortSignal) {
+  const model = new MockLanguageModelV4({ doStream: { stream: ReadableStream.from(generateParts()) } });
+  const { stream } = streamText({ model, messages: await convertToModelMessages(messages), abortSignal });
+  return toUIMessageStream({ stream, originalMessages: messages, generateMessageId: generateId });
 }

@@ -3,6 +3,7 @@ const MAX_TEXT_LENGTH = 500;
 const MAX_ID_LENGTH = 64;
 const MAX_REMEMBERED_IDS = 100_000;
 
+export const NODE_COUNT = 3;
 export const HOOK_EVENTS = ["say"];
 
 const isText = (value, maxLength) => typeof value === "string" && value.trim() && value.length <= maxLength;

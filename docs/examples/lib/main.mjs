@@ -18,7 +18,6 @@ import { servePage } from "./page.mjs";
  * @property {import("./hook.mjs").HookHandlers} hooks Takes a handler for each of `HOOK_EVENTS`.
  * @property {Emitter} tidings Queues events.
  * @property {Api} tidingsApi Waits for the node, but not as long as the node waits for a hook.
- * @property {() => boolean} killNode Kills the node with the most clients, unless one is dead.
  */
 
 const EXAMPLES = ["chat", "notifications", "answer", "dashboard", "portfolio"];
@@ -79,8 +78,14 @@ async function startWithDemoLogin({ app, url, origins }, name) {
     hooks,
     tidings: new Emitter({ url: privateUrls, key }),
     tidingsApi: new Api({ url: privateUrls, key, timeout: 2000 }),
-    killNode: () => nodes.every(isRunning) && publicBalancer.busiestNode().child.kill("SIGKILL"),
   });
+  if (NODE_COUNT > 1) {
+    api.post("/kill", (_, response) => {
+      if (!nodes.every(isRunning)) return response.status(409).send("One node is already dead, and the other two are the quorum.");
+      publicBalancer.busiestNode().child.kill("SIGKILL");
+      response.sendStatus(204);
+    });
+  }
 
   app.post("/hook", serveHook(hook.secret, hooks));
   app.use("/api", express.json(), demoLogin(secret), api);

@@ -16,6 +16,8 @@ export async function servePage(name, gateway) {
   const { outputFiles } = await build({
     entryPoints: [pathOf(`../${name}/page/main.js`)],
     define: { "import.meta.env.GATEWAY": JSON.stringify(gateway) },
+    // The optional peers of @tidings/client, which may be a link to the checkout.
+    nodePaths: [pathOf("../node_modules")],
     bundle: true,
     format: "esm",
     write: false,

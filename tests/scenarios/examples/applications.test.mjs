@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { existsSync, renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { generate } from "../../../docs/examples/answer/model.mjs";
+import { generatePrimes } from "../../../docs/examples/answer/primes.mjs";
 import { until } from "../../clients/lib/check.mjs";
 import { spawnChild } from "../../clients/lib/node.mjs";
 import { findTool } from "../../clients/lib/tools.mjs";
@@ -24,11 +24,11 @@ import { portfolio } from "./portfolio.mjs";
 const COPY = installExamples();
 
 // Pauses at each count of pieces from standard input, so that the answer cannot outrun a slow browser.
-const GATED_MODEL = `
+const GATED_PRIMES = `
   import { createInterface } from "node:readline";
-  import { generate as original } from "./original-model.mjs";
+  import { generatePrimes as original } from "./original-primes.mjs";
   const limits = createInterface(process.stdin)[Symbol.asyncIterator]();
-  export async function* generate() {
+  export async function* generatePrimes() {
     let [count, limit] = [0, 0];
     for await (const piece of original(1)) {
       if (count++ === limit) limit = Number((await limits.next()).value);
@@ -59,9 +59,22 @@ async function chat({ open }) {
   await until("the form is reset", async () => (await bob.inputValue("input")) === "", TIMEOUT_MS);
   await send(bob, " ");
   await waitForTexts(bob, "[role=alert]", "A message has 1 to 500 characters.");
+  await chatThroughKilledNode([ann, bob], send);
   await bob.close();
   await chatOverLossyLink(ann, send);
   await waitForTexts(ann, "#online", "ann");
+}
+
+async function chatThroughKilledNode(pages, send) {
+  const earlier = await pages[0].locator("li p").allTextContents();
+  const reconnected = Promise.any(pages.map((page) => page.waitForEvent("websocket")));
+  await Promise.all([pages[1].waitForResponse("**/kill"), pages[1].click("#kill")]);
+  for (const [index, page] of pages.entries()) {
+    await send(page, `Still here ${index}`);
+    earlier.push(`Still here ${index}`);
+    for (const reader of pages) await waitForTexts(reader, "li p", ...earlier);
+  }
+  await reconnected;
 }
 
 /** Cuts the connection once ahead of a message, and once ahead of an acknowledgement. */
@@ -117,23 +130,23 @@ async function answer({ open, stdin }) {
   /** Lets the answer continue up to `limit` pieces, and returns once the first tab has `count`. */
   const stream = (count, limit) => {
     stdin.write(`${limit}\n`);
-    const hasPieces = (count) => document.querySelector("#answer")?.childNodes.length >= count;
+    const hasPieces = (count) => parseInt(document.querySelector("#progress")?.textContent) >= count;
     return first.waitForFunction(hasPieces, count, { polling: 50 });
   };
   await first.click("#ask");
-  await first.waitForURL(/id=/);
   await stream(200, 600);
+  await first.waitForURL(/chat=/);
   await first.reload();
   await stream(601, 1100);
   const second = await open(first.url());
-  const otherAnswer = await open("/?id=other");
+  const otherAnswer = await open(first.url().replace("user=ann", "user=bob"));
 
   const tabs = [first, second];
   let reconnects = 0;
   for (const tab of tabs) tab.on("websocket", () => reconnects++);
   await stream(1101, 1200);
-  await waitForTexts(second, "#progress", "1200 pieces…");
-  await waitForTexts(otherAnswer, "#answer", "");
+  await waitForTexts(second, "#progress", "1200 primes…");
+  await waitForTexts(otherAnswer, "#root [role=alert], #answer", "This answer does not exist, or belongs to another user.", "");
   await otherAnswer.close();
 
   await stream(1201, 1800);
@@ -143,34 +156,20 @@ async function answer({ open, stdin }) {
   stdin.write("2000\n");
 
   const pieces = [];
-  for await (const piece of generate(0)) pieces.push(piece);
+  for await (const piece of generatePrimes(0)) pieces.push(piece);
   assert.equal(new Set(pieces).size, 2000);
   for (const tab of tabs) {
-    await waitForTexts(tab, "#progress", "2000 pieces, done");
+    await waitForTexts(tab, "#progress", "2000 primes, done");
     assert.equal(await tab.textContent("#answer"), pieces.join(""));
   }
-  await answerWithoutProof(second);
-}
 
-/** Reloads a finished answer with `complete: false`, as from an old node. @param {Page} page */
-async function answerWithoutProof(page) {
-  const incomplete = "A part of this answer is not available.";
-  let lostEvents;
-  await page.routeWebSocket(/socket\.io/, (client) => {
-    client.connectToServer().onMessage((packet) => {
-      if (!lostEvents?.test(packet)) client.send(packet.replace('"complete":true', '"complete":false'));
-    });
-  });
-  for (const [lost, progress, alert] of [
-    [undefined, "2000 pieces, done", ""],
-    [/"piece","7 "/, "1999 pieces, done", incomplete],
-    [/\["(start|piece|done)"/, "", incomplete],
-  ]) {
-    lostEvents = lost;
-    await page.reload();
-    await waitForTexts(page, "[role=alert], #progress", alert, progress);
-  }
-  await page.close();
+  await first.click("#ask");
+  await waitForTexts(first, "#answer", "");
+  await stream(300, 300);
+  await second.reload();
+  await waitForTexts(second, "#progress", "300 primes…");
+  await second.click("#stop");
+  for (const tab of [first, second]) await waitForTexts(tab, "#progress", "300 primes, stopped");
 }
 
 /** @param {Example} example */
@@ -234,8 +233,8 @@ async function test(context, scenario) {
   console.log(`ok      ${scenario.name}`);
 }
 
-renameSync(join(COPY, "answer/model.mjs"), join(COPY, "answer/original-model.mjs"));
-writeFileSync(join(COPY, "answer/model.mjs"), GATED_MODEL);
+renameSync(join(COPY, "answer/primes.mjs"), join(COPY, "answer/original-primes.mjs"));
+writeFileSync(join(COPY, "answer/primes.mjs"), GATED_PRIMES);
 const { context, closeBrowser } = await openBrowser();
 context.setDefaultTimeout(TIMEOUT_MS);
 try {

@@ -1,7 +1,7 @@
 // Shared by the tests of docs/examples.
 import assert from "node:assert/strict";
 import { cpSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
-import { basename, join } from "node:path";
+import { basename, dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { createTempDir } from "../../clients/lib/node.mjs";
 import { folder as packages } from "../../clients/link/installed.mjs";
@@ -20,11 +20,12 @@ export function installExamples() {
   const copy = createTempDir("examples-");
   const source = join(ROOT, "docs/examples");
   cpSync(source, copy, { recursive: true, filter: (path) => !INSTALLED.includes(basename(path)) });
-  mkdirSync(join(copy, "node_modules/@tidings"), { recursive: true });
+  mkdirSync(join(copy, "node_modules"));
   writeFileSync(join(copy, "node_modules/.package-lock.json"), "{}");
   const manifest = (directory) => JSON.parse(readFileSync(join(directory, "package.json"), "utf8"));
   for (const [name, version] of Object.entries(manifest(source).dependencies)) {
     const target = join(copy, "node_modules", name);
+    mkdirSync(dirname(target), { recursive: true });
     if (version.startsWith("file:")) {
       symlinkSync(join(packages, "node_modules", name), target);
     } else {

@@ -1,28 +1,24 @@
 // Shows the last 50 messages and all new ones, who is online, and who is typing.
-import { $, client, element, timestamp, user } from "../../lib/page/common.js";
+import { $, client, element, post, timestamp, user } from "../../lib/page/common.js";
 import { send } from "./send.js";
 
 const TYPING_TIMEOUT_MS = 2000;
 
-/** @type {Set<string>} */
-let online = new Set();
 let typingTimer = 0;
 
-client.subscribe("chat", { id: "tea" }, {
+const chat = client.subscribe("chat", { id: "tea" }, {
   last: 50,
   onEvent(name, data) {
-    if (name === "message") return showMessage(data);
-    if (name === "typing") return showTyping(data.user);
-    if (name === "presence:here") online = new Set(data.users);
-    if (name === "presence:join") online.add(data.user);
-    if (name === "presence:leave") online.delete(data.user);
-    $("#online").textContent = [...online].sort().join(", ");
+    if (name === "message") showMessage(data);
+    if (name === "typing") showTyping(data.user);
   },
+  onPresence: ({ members }) => ($("#online").textContent = members.map(({ user }) => user).join(", ")),
   onReset: () => $("#messages").replaceChildren(),
 });
 
+$("#kill").onclick = () => post("/kill");
 $("input").placeholder = `Write as ${user}`;
-$("input").oninput = () => client.socket.volatile.emit("typing", { room: "chat:tea" });
+$("input").oninput = () => chat.send("typing");
 $("form").onsubmit = async (event) => {
   event.preventDefault();
   const text = $("input").value;
