@@ -29,6 +29,13 @@ const CHAT = `
     const { members, count, status } = usePresence(client, channel, {});
     return <p>{status} {count} {members.map(({ user, claims }) => user + (claims?.mood ?? "")).join(" ")}</p>;
   }
+  function Loaded({ id }) {
+    const [text, setText] = useState("");
+    const load = async () => ({ offset: await globalThis.readOffset(id), state: id + ":" });
+    useSubscription(client, "chat", { id }, { load, onState: setText, onEvent: (_, piece) => setText((shown) => shown + piece) });
+    return <p>{text}</p>;
+  }
+  globalThis.showLoaded = (id) => root.render(<StrictMode><Loaded id={id} /></StrictMode>);
   const root = createRoot(document.getElementById("root"));
   globalThis.showMembers = (channels) => root.render(<StrictMode>{channels.map((it, key) => <Members key={key} channel={it} />)}</StrictMode>);
   globalThis.show = (ids, after) => root.render(<StrictMode>{ids.map((id, key) => <Chat key={key} id={id} after={after} />)}</StrictMode>);`;
@@ -125,6 +132,16 @@ try {
     await showChats([id], `+${id}`, upTo);
   }
   await showChats(["tea"], "ab+tea", upTo);
+
+  await page.exposeFunction("readOffset", async (id) => {
+    const { offset } = await chatNode.emit(`chat:${id}`, "loaded");
+    await chatNode.emit(`chat:${id}`, "later");
+    return offset;
+  });
+  for (const id of ["jam", "milk"]) {
+    await page.evaluate((it) => globalThis.showLoaded(it), id);
+    await waitForText("p", `${id}:later`);
+  }
 
   await page.evaluate(() => globalThis.showMembers(["lobby", "hall"]));
   await waitForText("p", "live 1 ann,live 1 ann");

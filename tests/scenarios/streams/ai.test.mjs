@@ -97,6 +97,10 @@ check("the hook's stop only stops reading, and the transport's stops the model a
   const second = backend.openTab(first.chat.messages);
   const resumed = [first, second].map(({ chat }) => chat.resumeStream());
   for (const { chat } of [first, second]) await shows(chat, "Q|ab");
+  // This replaces the resumption that is running.
+  resumed.push(first.chat.resumeStream());
+  await resumed[0];
+  await until("it reads again", () => first.chat.status === "streaming", TIMEOUT_MS);
   await assert.rejects(backend.openTab([], {}).transport.stop("chat"), /log in/);
   await second.transport.stop("chat");
   await Promise.all(resumed);

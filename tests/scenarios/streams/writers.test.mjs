@@ -124,13 +124,19 @@ check("five tokens in an event cost at most 50 bytes each", async (defer) => {
 check("streams share requests, and one that the node refuses fails alone", async (defer) => {
   const { url, bodies } = await startProxy(defer, node);
   const [shared, errors, gate] = [apiOf({ privateUrl: url }), [], Promise.withResolvers()];
-  const sources = [["x".repeat(9 << 20)], [new Uint8Array(1)], [1n], ...Array(50).fill(["a"])];
+  const sources = [["x".repeat(9 << 20)], [new Uint8Array(1)], [1n], undefined, ...Array(50).fill(["a"])];
   const start = (chunks) => shared.startStream(newAnswer().room, () => gate.promise.then(() => chunks), { onError: ({ code }) => errors.push(code) });
   const streams = await Promise.all(sources.map(start));
   gate.resolve();
-  assert.deepEqual(await Promise.all(streams.map((it) => it.ended)), [...Array(3).fill("failed"), ...Array(50).fill("finished")]);
-  assert.deepEqual(errors, Array(3).fill("invalid_params"));
+  assert.deepEqual(await Promise.all(streams.map((it) => it.ended)), [...Array(4).fill("failed"), ...Array(50).fill("finished")]);
+  assert.deepEqual(errors, Array(4).fill("invalid_params"));
   assert.ok(bodies.filter((body) => Array.isArray(body) && body.some(({ args }) => args[1][0] === "a")).length <= 2);
+});
+
+check("of two writers that start together, one gets the room", async () => {
+  const { room } = newAnswer();
+  const outcomes = ["a", "b"].map((chunk) => apiOf(node).startStream(room, [chunk]).then((it) => it.ended, ({ code }) => code));
+  assert.deepEqual((await Promise.all(outcomes)).sort(), ["conflict", "finished"]);
 });
 
 check("a stop cancels a ReadableStream that is silent", async () => {

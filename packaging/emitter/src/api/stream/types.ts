@@ -4,7 +4,7 @@
 export type Chunks = AsyncIterable<unknown> | Iterable<unknown> | ReadableStream<unknown>;
 
 /** A function is called once the stream has started. Its signal aborts when no more chunks are wanted. */
-export type StreamSource = Chunks | ((signal: AbortSignal) => Chunks | PromiseLike<Chunks>);
+export type StreamSource = Chunks | PromiseLike<Chunks> | ((signal: AbortSignal) => Chunks | PromiseLike<Chunks>);
 
 export type StreamOutcome = "finished" | "failed" | "stopped";
 

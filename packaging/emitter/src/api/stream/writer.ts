@@ -64,7 +64,10 @@ export class StreamWriter {
     const { signal } = this.controller;
     try {
       if (typeof source === "function") signal.throwIfAborted();
-      const chunks = typeof source === "function" ? await source(signal) : source;
+      const chunks = await (typeof source === "function" ? source(signal) : source);
+      if (!(Symbol.asyncIterator in Object(chunks) || Symbol.iterator in Object(chunks))) {
+        throw new ApiError("invalid_params", "a stream's source must be an iterable or a ReadableStream, or return one");
+      }
       // Unlike iteration, a pipe also cancels a stream that is silent.
       if (chunks instanceof ReadableStream) await chunks.pipeTo(new WritableStream({ write: (chunk) => this.write(chunk) }), { signal });
       else for await (const chunk of chunks) await this.write(chunk);

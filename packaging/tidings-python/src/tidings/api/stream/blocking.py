@@ -20,7 +20,6 @@ class Stream:
         self._run = run
         self._changed = threading.Condition()
         self._sender = threading.Thread(target=self._send_chunks, name="tidings-stream", daemon=True)
-        self._watcher = threading.Thread(target=self._watch, name="tidings-stream-watcher", daemon=True)
         self.ended = threading.Event()
         """Set once no more chunks are wanted, for code that waits between its writes."""
 
@@ -28,7 +27,7 @@ class Stream:
         self._log.check_stored(self._run(self._log.start()))
         self._log.record_first_page(self._run(self._log.poll()))
         self._sender.start()
-        self._watcher.start()
+        threading.Thread(target=self._watch, name="tidings-stream-watcher", daemon=True).start()
         return self
 
     def write(self, chunk: object) -> None:
@@ -44,7 +43,6 @@ class Stream:
             log.is_open = False
             self._changed.notify_all()
         self._sender.join()
-        self._watcher.join()
         if log.needs_end:
             try:
                 self._run(log.end(has_failed=kind is not None))
