@@ -87,8 +87,8 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument(
         "--quick",
         action="store_true",
-        help="a tenth of the load in `store`, `join`, `memory`, `catch-up`, `scale`, `chat` and"
-        " `growth`; five seconds of `sustained`",
+        help="a tenth of the load in `store`, `join`, `memory`, `catch-up`, `scale`, `chat`,"
+        " `streams` and `growth`; five seconds of `sustained`",
     )
     rows = "; ".join(f"`{name}`: {', '.join(it.rows)}" for name, it in SUITES.items() if it.rows)
     parser.add_argument("--row", action="append", help=f"this part only; repeatable ({rows})")

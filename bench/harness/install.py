@@ -59,8 +59,8 @@ def pip(requirements: Path, target: Path) -> None:
 
 
 @functools.cache  # Several servers need it.
-def package(application: Path) -> None:
-    """Packs `@tidings/socket.io` as it is published, and installs it in a new application."""
+def package(application: Path, names: tuple[str, ...] = ("socket.io",)) -> None:
+    """Packs npm packages as they are published, and installs them in a new application."""
     shutil.rmtree(application, ignore_errors=True)
     application.mkdir(parents=True)
     (application / "package.json").write_text('{ "private": true }')
@@ -69,7 +69,8 @@ def package(application: Path) -> None:
         command = ["npm", *arguments, "--no-audit", "--no-fund", "--loglevel=error"]
         subprocess.run(command, cwd=application, check=True, stdout=subprocess.DEVNULL)
 
-    run_npm("pack", ROOT / "packaging" / "socket.io")
+    for name in names:
+        run_npm("pack", ROOT / "packaging" / name)
     run_npm("install", *application.absolute().glob("*.tgz"))
 
 

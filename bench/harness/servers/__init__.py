@@ -19,6 +19,7 @@ nchan    nginx with nchan
 profiled single nodes under callgrind
 replicas the baseline for replicated events
 stored   Tidings on a store that a suite fills
+streams  a node for streams, with the libraries
 trader   the executor
 """
 
@@ -46,6 +47,7 @@ from .peers import Bun, Floor, JoinedFloor, SocketIo, Socketioxide
 from .redis import Redis
 from .replicas import ReplicatedFloor
 from .stored import StoredTidings
+from .streams import StreamTidings
 from .tidings import CalmTidings, ConflatedTidings, OneShard, Tidings, TwoShards
 from .trader import Executor
 
@@ -55,5 +57,6 @@ SERVERS: tuple[type[Server], ...] = (
     TidingsKeeping, TidingsKeepingTrio, SocketIoStreams, SharedTidings, SharedSocketIo,
     StoredTidings, LinkedSocketIo, ProxiedSocketIo, DirectSocketIo, RelayedSocketIo,
     AdaptedSocketIoPair, Executor, JetStream, ReplicatedFloor, ForwardTidings, Nchan,
+    StreamTidings,
 )  # fmt: skip
 FAMILIES = tuple(dict.fromkeys(server.family for server in SERVERS))

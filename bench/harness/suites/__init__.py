@@ -33,6 +33,7 @@ from . import (
     shared,
     sse,
     store,
+    streams,
     sustained,
     tls,
     trader,
@@ -80,6 +81,9 @@ SUITES = {
     "sse": Suite("Server-Sent Events, beside nchan", sse.suite, rows=sse.ROWS),
     "presence": Suite("2,000 users join a presence room, batched and not", presence.suite),
     "catch-up": Suite("1,000 clients catch up on the same 1,000 events", catch_up.suite),
+    "streams": Suite(
+        "100 and 2,000 streams through the libraries", streams.suite, default_rounds=1, rows=streams.ROWS
+    ),
     "quotes": Suite("many rooms, with conflation and without", quotes.suite),
     "users": Suite("emits to single users through the stream of the API", users.suite),
     "connect": Suite("authenticated connects, in turn and all at once", connect.suite),
