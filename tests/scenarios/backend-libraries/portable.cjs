@@ -7,7 +7,9 @@ module.exports = async function ({ Api, ApiError, verifyHook }, { urls, lossyUrl
   await lossy.presence(room);
   const balanced = new Api({ url: balancerUrl, key });
   await Promise.all(Array.from({ length: poolSize }, () => balanced.presence(room)));
+  const stream = await api.startStream(`${room}-stream`, new Response("é").body.pipeThrough(new TextDecoderStream()));
   return {
+    streamed: [await stream.ended, (await api.history(`${room}-stream`)).events[1].args],
     joined: await balanced.join(room, { users: ["ann"] }).catch(describe),
     kept: (await api.emit({ room, event: "note", data: "é" })).kept,
     stored: (await api.history(room, { limit: 5 })).events.map(({ args }) => args[0]),

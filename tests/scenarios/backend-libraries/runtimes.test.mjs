@@ -27,6 +27,9 @@ const FILES = {
     export default {
       async fetch(request) {
         const input = await request.json();
+        // Without waitUntil, the end of the request cancels this stream's timers and fetches.
+        if (input.dropped) return Response.json(await shared.startStream(input.dropped, ["a"]));
+        if (input.awaited) return Response.json(await (await shared.startStream(input.awaited, ["a"])).ended);
         return Response.json(await (input.event ? shared.emit(input) : use(library, input)));
       },
     };`,
@@ -68,6 +71,7 @@ for (const [name, use] of Object.entries(RUNTIMES)) {
     const addresses = { urls: [CLOSED_URL, node.privateUrl], lossyUrl: lossy.url, flakyUrl: flaky.url, balancerUrl: balancer.url };
     const output = await use({ ...addresses, poolSize, key: API_KEY, room: newRoom(), hook });
     assert.deepEqual(JSON.parse(output), {
+      streamed: ["finished", [0, ["é"]]],
       joined: { sockets: 0 },
       kept: true,
       stored: ["é"],
@@ -111,6 +115,11 @@ check("overlapping requests in workerd share one Api", async () => {
   await Promise.all(Array.from({ length: 30 }, (_, data) => callWorker(note(room, data))));
   await callWorker(note(room, 30));
   assert.equal(new Set(await storedNotes(node, room)).size, 31);
+});
+
+check("a stream that workerd cancels does not block the next", async () => {
+  await callWorker({ dropped: newRoom() });
+  assert.equal(await callWorker({ awaited: newRoom() }), '"finished"');
 });
 
 await runChecks();

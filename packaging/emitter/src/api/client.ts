@@ -68,7 +68,8 @@ export class Api<Events = AnyEvents> {
   private readonly pools: ReadonlyMap<string, Pool>;
   /** Separate, so that calls of one kind, such as an import or many streams, delay neither a logout nor a page. */
   private readonly turns = { emits: new Turns(), acks: new Turns(), polls: new Turns(), offsets: new Turns(), others: new Turns() };
-  private readonly batcher = new Batcher((call) => this.run(call, this.turns.emits, WRITE_TIMEOUT_MS));
+  /** A Cloudflare Worker cancels the timers and fetches of a request that ends, so its streams share none. */
+  private readonly sharedBatcher = globalThis.navigator?.userAgent === "Cloudflare-Workers" ? undefined : this.createBatcher();
   private readonly timeoutMs: number;
   /** A function, so that logging the client does not show the key. */
   private readonly key: () => string;
@@ -181,7 +182,7 @@ export class Api<Events = AnyEvents> {
     const log = this.streamLog(room, namespace);
     await log.start();
     const logError = (error: unknown): void => console.error(`tidings: the stream in ${room} has failed:`, error);
-    return { ended: new StreamWriter(log, this.batcher).run(source, onError ?? logError) };
+    return { ended: new StreamWriter(log, this.sharedBatcher ?? this.createBatcher()).run(source, onError ?? logError) };
   }
 
   /** Stops a stream, whichever process writes it. Has no effect on one that has ended. */
@@ -193,6 +194,10 @@ export class Api<Events = AnyEvents> {
   async deleteHistory(room: string, query: DeleteHistoryQuery = {}): Promise<DeletedHistory> {
     const path = encodePath`/rooms/${room}/history` + encodeQuery(query);
     return await this.run(new SingleCall({ method: "DELETE", path, expects: "upTo" }));
+  }
+
+  private createBatcher(): Batcher {
+    return new Batcher((call) => this.run(call, this.turns.emits, WRITE_TIMEOUT_MS));
   }
 
   private streamLog(room: string, namespace: string | undefined): StreamLog {
