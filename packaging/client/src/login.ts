@@ -134,11 +134,11 @@ export class Login {
   private handleConnectError({ message, data }: Error & { data?: { code?: string } }): void {
     if (this.socket.active) return;
     const code = data?.code ?? "unauthorized";
+    // The next token may be valid, as after a rotation of keys. Until then, the client counts as logged out.
+    if (code === "invalid_token" && this.connector) this.retry(MAX_EXPIRED_DELAY_MS);
     if (code === "expired_token" && this.connector) this.retry(MAX_EXPIRED_DELAY_MS);
     else if (code === "rate_limited" || code === "unavailable") this.retry(MAX_UNAVAILABLE_DELAY_MS);
     else this.events.onRejected();
-    // The next token may be valid, as after a rotation of keys.
-    if (code === "invalid_token" && this.connector && !this.socket.active) this.retry(MAX_EXPIRED_DELAY_MS);
     this.events.onError({ code, message });
   }
 

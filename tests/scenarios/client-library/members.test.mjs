@@ -57,10 +57,15 @@ check("send reaches the room, drops what is sent offline, and refusals reach onE
 });
 
 check("an invalid token is followed by another attempt", async (defer) => {
-  const [tokens, statuses] = [[`${hs256({ sub: "ed" }).token}AAAA`], []];
+  const [tokens, statuses] = [Array(2).fill(`${hs256({ sub: "ed" }).token}AAAA`), []];
+  let calls = 0;
+  const closing = openClient(defer, node, "ed", { getToken: () => ++calls && tokens.pop() });
+  closing.onStatus(closing.close);
+  await becomes(() => closing.status, "closed");
   const client = openClient(defer, node, "ed", { getToken: () => tokens.pop() ?? hs256({ sub: "ed" }).token });
   client.onStatus((status) => statuses.push(status));
   await becomes(() => statuses, ["logged out", "live"]);
+  assert.equal(calls, 1, "a client that was closed in between stays closed");
 });
 
 check("a new subscription finds a login that the page has made since", async (defer) => {
