@@ -32,6 +32,8 @@ pub(crate) struct OwnedRecoveryRecord {
     pub(crate) last_write_position: Option<Position>,
     /// Whether the last write is in an epoch that a quorum has stored.
     pub(super) is_quorum_committed: bool,
+    /// Whether a quorum may have stored any version of the record.
+    pub(super) may_have_reached_quorum: bool,
 }
 
 impl OwnedRecoveryRecord {
@@ -46,6 +48,11 @@ impl OwnedRecoveryRecord {
     /// left that knows it is outdated. The client's offset must then prove nothing.
     pub(crate) fn may_resurface_outdated(&self) -> bool {
         !self.is_quorum_committed
+    }
+
+    /// Returns whether nodes that have not seen the last write may go on with an earlier version.
+    pub(crate) fn may_revert(&self) -> bool {
+        !self.is_quorum_committed && self.may_have_reached_quorum
     }
 
     /// Returns an event name that invalidates the client's offset.
@@ -72,6 +79,7 @@ impl OwnedRecoveryRecord {
             taken_over: None,
             last_write_position: None,
             is_quorum_committed: true,
+            may_have_reached_quorum: false,
         }
     }
 
@@ -96,6 +104,7 @@ impl OwnedRecoveryRecord {
             taken_over: Some(taken_over.log_position),
             last_write_position: Some(taken_over.log_position),
             is_quorum_committed: taken_over.quorum_committed,
+            may_have_reached_quorum: true,
         }
     }
 }

@@ -100,12 +100,16 @@ impl RecoveryState {
         (std::mem::take(&mut self.needs_record_rewrite), left)
     }
 
+    /// Returns whether an acknowledgement or a request waits for a write.
+    pub(crate) fn is_record_write_awaited(&self) -> bool {
+        !self.frames_awaiting_commit.is_empty() || !self.record_write_waiters.is_empty()
+    }
+
     /// Counts a retry of a failed write. Returns `false` if the retries are used up, or if an
     /// acknowledgement or a request waits for the write and would be delayed further.
     pub(crate) fn try_retry_record_write(&mut self) -> bool {
-        let may_retry = self.record_write_retries < MAX_RECORD_WRITE_RETRIES
-            && self.frames_awaiting_commit.is_empty()
-            && self.record_write_waiters.is_empty();
+        let may_retry =
+            self.record_write_retries < MAX_RECORD_WRITE_RETRIES && !self.is_record_write_awaited();
         self.record_write_retries += u8::from(may_retry);
         may_retry
     }
@@ -123,6 +127,7 @@ impl RecoveryState {
             record.taken_over.get_or_insert(written.log_position);
             record.last_write_position = Some(written.log_position);
             record.is_quorum_committed = written.quorum_committed;
+            record.may_have_reached_quorum |= written.quorum_committed;
         }
         self.copy_record_position_to_cursor();
     }

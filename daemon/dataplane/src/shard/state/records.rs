@@ -101,11 +101,13 @@ impl ShardState {
         let (needs_rewrite, left) = recovery.end_record_write();
         let mut needs_rewrite =
             needs_rewrite || left.iter().any(|room| recovery.has_outdated_range(room));
+        let mut changes_rooms = !left.is_empty() || recovery.is_record_write_awaited();
         match outcome {
             RecordWriteOutcome::Committed {
                 mut room_subscriptions,
                 write_receipt,
             } => {
+                changes_rooms |= !room_subscriptions.is_empty();
                 // A room that was left and rejoined during the write starts at the rejoin.
                 room_subscriptions.retain(|(room, _)| !recovery.awaits_subscription(room));
                 if let Some(written) = write_receipt {
@@ -140,6 +142,9 @@ impl ShardState {
             }
         }
         self.queue_output(|it| it.release_committed_output(key));
+        if changes_rooms && !is_connecting && self.sockets.contains(key) {
+            self.invalidate_offset_if_record_may_revert(key.index);
+        }
         if !self.sockets.contains(key) {
             return;
         }

@@ -93,6 +93,12 @@ impl ShardState {
         self.invalidate_offset_if(index, OwnedRecoveryRecord::may_resurface_outdated)
     }
 
+    /// Voids a client's offset after its rooms have changed without a quorum. If this node died, the
+    /// offset would restore the earlier rooms. The next event's offset names the new version.
+    pub(super) fn invalidate_offset_if_record_may_revert(&mut self, index: SocketIndex) {
+        self.invalidate_offset_if(index, OwnedRecoveryRecord::may_revert);
+    }
+
     fn invalidate_offset_if(
         &mut self,
         index: SocketIndex,
