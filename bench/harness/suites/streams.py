@@ -101,9 +101,13 @@ def _read_line(process: subprocess.Popen[str]) -> str:
 def _stop(node: StreamTidings, index: int, pause_s: float) -> float:
     """Returns the time of the request, in Unix milliseconds."""
     time.sleep(pause_s)
-    emit = {"room": f"answer:user-{index}:{index:036}", "event": "end", "data": {"outcome": "stopped"}}
+    room = f"answer:user-{index}:{index:036}"
+    emits = [
+        {"room": room, "event": "end", "data": {"outcome": "stopped"}},
+        {"room": "answer:~:~", "event": "end", "except": room},
+    ]
     asked_at, api = time.time() * 1000, node.api()
-    api.request("POST", "/api/v1/emit", json.dumps(emit), HEADERS)
+    api.request("POST", "/api/v1/emit/batch", json.dumps(emits), HEADERS)
     api.getresponse().read()
     api.close()
     return asked_at

@@ -50,6 +50,7 @@ asyncio.run(api.stop_stream("${room}"))`;
   const reader = read(openClient(defer, node, user), id);
   assert.deepEqual([await reader.ended, reader.chunks, stdout], ["finished", ["a"], "stopped\n"]);
   assert.deepEqual((await api.history(room)).events.at(-1).args, [{ outcome: "stopped" }]);
+  assert.deepEqual((await api.history("answer:~:~")).events.flatMap((it) => it.except), [stopped.room, room]);
 });
 
 for (const [name, events, code, chunks] of [

@@ -23,6 +23,10 @@ open = true
 class = "recoverable"
 history = true
 max_entries = 3
+[channels.named]
+rooms = ["named:{id}:answer"]
+open = true
+class = "recoverable"
 ${JWT_CONFIG}`;
 
 const pathOf = (relative) => fileURLToPath(new URL(relative, import.meta.url));

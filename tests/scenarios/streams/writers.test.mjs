@@ -1,7 +1,10 @@
 // Each library's writer against a node, read with @tidings/client.
 import assert from "node:assert/strict";
+import { createInterface } from "node:readline";
 import { check, latencyLimit, runChecks, until } from "../../clients/lib/check.mjs";
-import { atExit, startNode } from "../../clients/lib/node.mjs";
+import { API_KEY, atExit, spawnChild, startNode } from "../../clients/lib/node.mjs";
+import { folder } from "../../clients/link/installed.mjs";
+import { PYTHON } from "../backend-libraries/backends.mjs";
 import { loseResponse, pass, startProxy } from "../backend-libraries/support.mjs";
 import { apiOf, CONFIG, newAnswer, openClient, read, startWriter, TIMEOUT_MS, tokens, WRITERS } from "./support.mjs";
 
@@ -72,13 +75,21 @@ for (const language of Object.keys(WRITERS)) {
     });
   }
 
+  check(`${language}: a stop reaches a stream without a stop room`, async (defer) => {
+    const room = `named:${language}:answer`;
+    const writer = startWriter(defer, language, node.privateUrl, room, ["print", "started"], ["hang"]);
+    await writer.printed("started");
+    await api.stopStream(room);
+    await writer.endsWith("interrupted", "stopped");
+  });
+
   check(`${language}: a stop counts before the start, and just before the end`, async (defer) => {
     const early = newAnswer().room;
     await api.stopStream(early);
     const unstarted = startWriter(defer, language, node.privateUrl, early, ["print", "started"]);
     await unstarted.endsWith("stopped");
     assert.ok(!unstarted.lines.includes("started"));
-    const { url } = await startProxy(defer, node, async (it) => (it.body?.event === "end" && await api.stopStream(it.body.room), pass(it)));
+    const { url } = await startProxy(defer, node, async (it) => (it.body?.args?.[0]?.outcome === "finished" && await api.stopStream(it.body.room), pass(it)));
     await (await begin(defer, language, [], url)).writer.endsWith("stopped");
   });
 
@@ -130,8 +141,49 @@ check("streams share requests, and one that the node refuses fails alone", async
   gate.resolve();
   assert.deepEqual(await Promise.all(streams.map((it) => it.ended)), [...Array(4).fill("failed"), ...Array(50).fill("finished")]);
   assert.deepEqual(errors, Array(4).fill("invalid_params"));
-  assert.ok(bodies.filter((body) => Array.isArray(body) && body.some(({ args }) => args[1][0] === "a")).length <= 2);
+  // A stream whose heartbeat is in flight joins a later batch.
+  const shares = bodies.filter(Array.isArray).map((batch) => batch.filter(({ args }) => args[1][0] === "a").length).filter(Boolean);
+  assert.ok(shares.length < 10, `50 streams took requests of ${shares}`);
 });
+
+const SHARING = {
+  JavaScript: [process.execPath, "--input-type=module", "--eval", `import { Api } from "@tidings/emitter/api";
+    const api = new Api();
+    const streams = await Promise.all(process.argv.slice(1).map((room) => api.startStream(room, new ReadableStream())));
+    console.log("started");
+    for (const [index, { ended }] of streams.entries()) ended.then(() => console.log(index));`],
+  asyncio: [PYTHON, "-u", "-c", `import asyncio, sys, tidings
+async def write(api, index, room, started):
+    try:
+        async with api.stream(room):
+            started.append(index)
+            if len(started) == len(sys.argv[1:]): print("started")
+            await asyncio.Event().wait()
+    except tidings.StreamStopped:
+        print(index)
+async def main(api, started):
+    await asyncio.gather(*(write(api, *it, started) for it in enumerate(sys.argv[1:])))
+asyncio.run(main(tidings.AsyncApi(), []))`],
+};
+
+for (const [language, [program, ...args]] of Object.entries(SHARING)) {
+  check(`${language}: one poll serves all streams, and a stop ends only its own`, async (defer) => {
+    const polled = [];
+    const { url } = await startProxy(defer, node, (it) => (it.body || polled.push(decodeURIComponent(it.request.url).split("/")[4]), pass(it)));
+    const rooms = Array.from({ length: 10 }, () => newAnswer().room);
+    const env = { TIDINGS_URL: url, TIDINGS_API_KEY: API_KEY };
+    const child = spawnChild(program, [...args, ...rooms], { cwd: folder, env, stdio: ["ignore", "pipe", "inherit"] });
+    defer(() => child.kill("SIGKILL"));
+    const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
+    assert.equal((await lines.next()).value, "started");
+    polled.length = 0;
+    for (const index of [7, 2]) {
+      await api.stopStream(rooms[index]);
+      assert.equal((await lines.next()).value, String(index));
+    }
+    assert.deepEqual([...new Set(polled)], ["answer:~:~"]);
+  });
+}
 
 check("of two writers that start together, one gets the room", async () => {
   const { room } = newAnswer();

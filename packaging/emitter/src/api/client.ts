@@ -17,7 +17,8 @@ import { ApiError, isOutage } from "./error";
 import { Pool } from "./pool";
 import { encodeEmit, encodeJson, encodePath, encodeQuery, type Request } from "./request";
 import { Batcher } from "./stream/batcher";
-import { StreamLog, WRITE_TIMEOUT_MS } from "./stream/log";
+import { type StreamApi, StreamLog, WRITE_TIMEOUT_MS } from "./stream/log";
+import { StopWatcher } from "./stream/stop-watcher";
 import type { RoomOptions, Stream, StreamOptions, StreamSource } from "./stream/types";
 import { StreamWriter } from "./stream/writer";
 import { type Outcome, send } from "./transport";
@@ -68,8 +69,12 @@ export class Api<Events = AnyEvents> {
   private readonly pools: ReadonlyMap<string, Pool>;
   /** Separate, so that calls of one kind, such as an import or many streams, delay neither a logout nor a page. */
   private readonly turns = { emits: new Turns(), acks: new Turns(), polls: new Turns(), offsets: new Turns(), others: new Turns() };
+  private readonly streamApi: StreamApi = {
+    emit: (emit, timeoutMs) => this.run(new EmitCall(encodeEmit(emit)), this.turns.emits, timeoutMs),
+    history: (room, query) => this.run(historyCall(room, query), this.turns.polls),
+  };
   /** A Cloudflare Worker cancels the timers and fetches of a request that ends, so its streams share none. */
-  private readonly sharedBatcher = globalThis.navigator?.userAgent === "Cloudflare-Workers" ? undefined : this.createBatcher();
+  private readonly sharedStreamParts = globalThis.navigator?.userAgent === "Cloudflare-Workers" ? undefined : this.createStreamParts();
   private readonly timeoutMs: number;
   /** A function, so that logging the client does not show the key. */
   private readonly key: () => string;
@@ -179,15 +184,14 @@ export class Api<Events = AnyEvents> {
 
   /** Starts a stream in a new recoverable room, and then writes the source's chunks to it in the background. */
   async startStream(room: string, source: StreamSource, { namespace, onError }: StreamOptions = {}): Promise<Stream> {
-    const log = this.streamLog(room, namespace);
-    await log.start();
+    const { batcher, stops } = this.sharedStreamParts ?? this.createStreamParts();
     const logError = (error: unknown): void => console.error(`tidings: the stream in ${room} has failed:`, error);
-    return { ended: new StreamWriter(log, this.sharedBatcher ?? this.createBatcher()).run(source, onError ?? logError) };
+    return await new StreamWriter(new StreamLog(this.streamApi, { room, namespace }), batcher).start(stops, source, onError ?? logError);
   }
 
   /** Stops a stream, whichever process writes it. Has no effect on one that has ended. */
   async stopStream(room: string, { namespace }: RoomOptions = {}): Promise<void> {
-    await this.streamLog(room, namespace).stop();
+    await new StreamLog(this.streamApi, { room, namespace }).stop();
   }
 
   /** Deletes a room's stored events and last values. */
@@ -196,14 +200,9 @@ export class Api<Events = AnyEvents> {
     return await this.run(new SingleCall({ method: "DELETE", path, expects: "upTo" }));
   }
 
-  private createBatcher(): Batcher {
-    return new Batcher((call) => this.run(call, this.turns.emits, WRITE_TIMEOUT_MS));
-  }
-
-  private streamLog(room: string, namespace: string | undefined): StreamLog {
-    const emit = (emit: Emit, timeoutMs?: number): Promise<Accepted> => this.run(new EmitCall(encodeEmit(emit)), this.turns.emits, timeoutMs);
-    const history = (room: string, query: HistoryQuery): Promise<History> => this.run(historyCall(room, query), this.turns.polls);
-    return new StreamLog({ emit, history }, { room, namespace });
+  /** Returns what streams share. */
+  private createStreamParts(): { batcher: Batcher; stops: StopWatcher } {
+    return { batcher: new Batcher((call) => this.run(call, this.turns.emits, WRITE_TIMEOUT_MS)), stops: new StopWatcher(this.streamApi) };
   }
 
   private send(address: string, request: Request, timeoutMs: number): Promise<Outcome> {

@@ -6,22 +6,32 @@ import type { StreamOutcome } from "./types";
 
 /** How long the events of a running stream are retried. Its readers wait through an outage too. */
 export const WRITE_TIMEOUT_MS = 60_000;
-const PAGE_SIZE = 1000;
+export const PAGE_SIZE = 1000;
+
+export interface Target {
+  room: string;
+  namespace?: string;
+}
 
 export interface StreamApi {
   emit(emit: Emit, timeoutMs?: number): Promise<Accepted>;
   history(room: string, query: HistoryQuery): Promise<History>;
 }
 
+/** Returns the room in which all streams of a channel such as `answer:{user}:{id}` announce their stops. */
+export function stopRoomOf(room: string): string {
+  return String(room).replaceAll(/:[^:]*/g, ":~");
+}
+
 export class StreamLog {
-  /** The outcome in the room's first `end`, once a poll has found it. That is the one that readers get. */
+  /** The outcome in the room's first `end`, once that is known. That is the one that readers get. */
   outcome?: StreamOutcome;
   private offset?: string;
   private chunkCount = 0;
 
   constructor(
     private readonly api: StreamApi,
-    private readonly target: { room: string; namespace?: string },
+    readonly target: Target,
   ) {}
 
   /** Throws unless the room can keep a stream, and has no other. */
@@ -50,14 +60,17 @@ export class StreamLog {
 
   async stop(): Promise<void> {
     await this.emit("end", [{ outcome: "stopped" }]);
+    const { room, namespace } = this.target;
+    // Unlike the data, `except` is shown to no client that might get into the stop room.
+    await this.api.emit({ room: stopRoomOf(room), namespace, event: "end", except: room });
   }
 
-  /** Looks for an `end`. Ignores errors, because a lasting one also fails the next write. */
-  async poll(): Promise<void> {
+  /** Finds the first `end`, unless the room has become unreadable. */
+  async readOutcome(): Promise<void> {
     try {
       while ((await this.read()).next !== null && !this.outcome);
-    } catch (error) {
-      if (error instanceof ApiError && error.code === "gone") this.offset = undefined;
+    } catch {
+      // The writer's own outcome stands.
     }
   }
 

@@ -3,12 +3,11 @@ import { ApiError, isOutage } from "../error";
 import { encodeJson } from "../request";
 import type { Batcher } from "./batcher";
 import type { StreamLog } from "./log";
-import type { StreamOutcome, StreamSource } from "./types";
+import type { StopWatcher } from "./stop-watcher";
+import type { Stream, StreamOutcome, StreamSource } from "./types";
 
 /** Leaves time for a failover before readers give up, after 15 s. */
 const HEARTBEAT_INTERVAL_MS = 3000;
-/** Leaves time for the request within the second in which a stop takes effect. */
-const POLL_INTERVAL_MS = 700;
 /** The source waits while this much JSON is unsent. */
 const MAX_PENDING_LENGTH = 32 * 1024;
 
@@ -18,7 +17,6 @@ export class StreamWriter {
   private pendingLength = 0;
   private hasSourceEnded = false;
   private failure?: { error: unknown };
-  private pollTimer?: ReturnType<typeof setTimeout>;
   private wakeSender?: () => void;
   private wakeSource?: () => void;
 
@@ -27,8 +25,21 @@ export class StreamWriter {
     private readonly batcher: Batcher,
   ) {}
 
-  async run(source: StreamSource, onError: (error: unknown) => void): Promise<StreamOutcome> {
-    this.watch();
+  /** Resolves once the stream has begun. */
+  async start(stops: StopWatcher, source: StreamSource, onError: (error: unknown) => void): Promise<Stream> {
+    // An earlier stop is found by the start.
+    const unwatch = await stops.watch(this.log.target, () => this.stop());
+    try {
+      await this.log.start();
+    } catch (error) {
+      unwatch();
+      throw error;
+    }
+    if (this.log.outcome) this.stop();
+    return { ended: this.run(source, unwatch, onError) };
+  }
+
+  private async run(source: StreamSource, unwatch: () => void, onError: (error: unknown) => void): Promise<StreamOutcome> {
     // Not awaited, because a source that ignores its signal may never yield again.
     void this.consume(source);
     let isReachable = true;
@@ -39,19 +50,15 @@ export class StreamWriter {
       this.failure ??= { error };
       this.abort(error);
     }
-    clearTimeout(this.pollTimer);
-    this.pollTimer = undefined;
+    unwatch();
     if (isReachable && !this.log.outcome) await this.sendEnd();
     if (this.failure) onError(this.failure.error);
     return this.log.outcome ?? (this.failure ? "failed" : "finished");
   }
 
-  private watch(): void {
-    if (this.log.outcome) return this.abort(new DOMException("the stream was stopped", "AbortError"));
-    this.pollTimer = setTimeout(async () => {
-      await this.log.poll();
-      if (this.pollTimer) this.watch();
-    }, POLL_INTERVAL_MS);
+  private stop(): void {
+    this.log.outcome = "stopped";
+    this.abort(new DOMException("the stream was stopped", "AbortError"));
   }
 
   private abort(reason: unknown): void {
@@ -120,7 +127,7 @@ export class StreamWriter {
     try {
       await this.log.end(this.failure ? "failed" : "finished");
       // A stop may have come first.
-      await this.log.poll();
+      await this.log.readOutcome();
     } catch (error) {
       this.failure ??= { error };
     }

@@ -16,6 +16,7 @@ from .retries import Retries, queue_of
 from .stream.asynchronous import AsyncStream
 from .stream.batcher import Batcher
 from .stream.log import StreamLog
+from .stream.stop_watcher import StopWatcher
 
 if TYPE_CHECKING:
     from .transport import AsyncTransport
@@ -90,12 +91,13 @@ class AsyncApi(BaseApi["AsyncTransport"]):
 
     def stream(self, room: str, *, namespace: str | None = None) -> AsyncStream:
         """Returns a context manager that writes a stream to a new recoverable room."""
-        return AsyncStream(StreamLog(self._routes, room, namespace), self._run, self._batcher)
+        return AsyncStream(StreamLog(self._routes, room, namespace), self._run, self._batcher, self._stops)
 
     async def stop_stream(self, room: str, *, namespace: str | None = None) -> None:
         """Stops a stream, whichever process writes it. Has no effect on one that has ended."""
         log = StreamLog(self._routes, room, namespace)
         log.check_stored(await self._run(log.stop()))
+        await self._run(log.announce_stop())
 
     async def delete_history(self, room: str, query: types.DeleteHistoryQuery | None = None) -> types.DeletedHistory:
         """Deletes a room's stored events and last values."""
@@ -114,6 +116,10 @@ class AsyncApi(BaseApi["AsyncTransport"]):
     @cached_property
     def _batcher(self) -> Batcher:
         return Batcher(self._run)
+
+    @cached_property
+    def _stops(self) -> StopWatcher:
+        return StopWatcher(self._routes, self._run)
 
     async def _run(self, call: Call[Response]) -> Response:
         transport, called_at = self._transport.get(), time.monotonic()

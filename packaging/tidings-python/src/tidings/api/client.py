@@ -96,6 +96,7 @@ class Api(BaseApi["Transport"]):
         """Stops a stream, whichever process writes it. Has no effect on one that has ended."""
         log = StreamLog(self._routes, room, namespace)
         log.check_stored(self._run(log.stop()))
+        self._run(log.announce_stop())
 
     def delete_history(self, room: str, query: types.DeleteHistoryQuery | None = None) -> types.DeletedHistory:
         """Deletes a room's stored events and last values."""

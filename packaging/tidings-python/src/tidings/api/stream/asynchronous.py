@@ -1,34 +1,44 @@
-"""The writer for asyncio. One task sends its chunks, and another looks for a stop."""
+"""The writer for asyncio. A task sends its chunks."""
 
 from __future__ import annotations
 
 import asyncio
 import sys
+from contextlib import suppress
 from typing import Any
 
 from ..error import ApiError
 from .batcher import Batcher, Run
-from .log import HEARTBEAT_INTERVAL_SECONDS, POLL_INTERVAL_SECONDS, StreamLog
+from .log import HEARTBEAT_INTERVAL_SECONDS, StreamLog
+from .stop_watcher import StopWatcher
 
 
 class AsyncStream:
     """`Stream` for asyncio. A stop or a failure cancels the block as `asyncio.timeout` does, and is then raised."""
 
-    def __init__(self, log: StreamLog, run: Run, batcher: Batcher) -> None:
+    def __init__(self, log: StreamLog, run: Run, batcher: Batcher, stops: StopWatcher) -> None:
         self._log = log
         self._run = run
         self._batcher = batcher
+        self._stops = stops
         self._has_news = asyncio.Event()
         self._has_space = asyncio.Event()
         self._task: asyncio.Task[Any] | None = None
         self._has_cancelled = False
 
     async def __aenter__(self) -> AsyncStream:
-        self._log.check_stored(await self._run(self._log.start()))
-        self._log.record_first_page(await self._run(self._log.poll()))
+        log = self._log
+        start = log.start()
+        # An earlier stop is in the first page.
+        self._unwatch = await self._stops.watch(log.room, log.namespace, self._stop)
+        try:
+            log.check_stored(await self._run(start))
+            log.record_first_page(await self._run(log.poll()))
+        except BaseException:
+            self._unwatch()
+            raise
         self._task = asyncio.current_task()
         self._sender = asyncio.create_task(self._send_chunks())
-        self._watcher = asyncio.create_task(self._watch())
         return self
 
     async def write(self, chunk: object) -> None:
@@ -43,14 +53,14 @@ class AsyncStream:
         log = self._log
         log.is_open = False
         self._has_news.set()
-        self._watcher.cancel()
+        self._unwatch()
         is_interrupted = self._withdraw_cancellation(kind)
         await self._sender
         if log.needs_end:
             try:
                 await self._run(log.end(has_failed=kind is not None))
                 # A stop may have come first.
-                await self._poll()
+                await self._read_outcome()
             except ApiError as error:
                 log.error = log.error or error
         if log.error and (is_interrupted or not kind):
@@ -85,18 +95,14 @@ class AsyncStream:
         await self._has_news.wait()
         heartbeat.cancel()
 
-    async def _watch(self) -> None:
-        while not self._log.error:
-            await asyncio.sleep(POLL_INTERVAL_SECONDS)
-            await self._poll()
-        self._interrupt()
-
-    async def _poll(self) -> None:
-        try:
+    async def _read_outcome(self) -> None:
+        with suppress(ApiError):
             while self._log.record_page(await self._run(self._log.poll())):
                 pass
-        except ApiError as error:
-            self._log.record_poll_error(error)
+
+    def _stop(self) -> None:
+        self._log.record_stop()
+        self._interrupt()
 
     def _interrupt(self) -> None:
         self._has_space.set()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import secrets
 from typing import Any
 
@@ -13,8 +14,8 @@ from ..types import Accepted, Acknowledged, History
 BATCH_INTERVAL_SECONDS = 0.05
 HEARTBEAT_INTERVAL_SECONDS = 3.0
 """Leaves time for a failover before readers give up, after 15 s."""
-POLL_INTERVAL_SECONDS = 0.7
-"""Leaves time for the request within the second in which a stop takes effect."""
+POLL_INTERVAL_SECONDS = 0.5
+"""Leaves time for the requests within the second in which a stop takes effect."""
 WRITE_TIMEOUT_SECONDS = 60.0
 """How long the events of a running stream are retried. Its readers wait through an outage too."""
 MAX_PENDING_LENGTH = 32 * 1024
@@ -26,11 +27,22 @@ class StreamStopped(Exception):
     """`stop_stream` has ended the stream."""
 
 
+def stop_room_of(room: str) -> str:
+    """Returns the room in which all streams of a channel such as `answer:{user}:{id}` announce their stops."""
+    return re.sub(":[^:]*", ":~", str(room))
+
+
+def poll_call(routes: Routes, room: str, namespace: str | None, after: str | None) -> Call[History]:
+    call = routes.history(room, {"namespace": namespace, "after": after, "limit": PAGE_SIZE})
+    call.queue = "polls"
+    return call
+
+
 class StreamLog:
     def __init__(self, routes: Routes, room: str, namespace: str | None) -> None:
         self._routes = routes
-        self._room = room
-        self._namespace = namespace
+        self.room = room
+        self.namespace = namespace
         self._start_id = ""
         self._offset: str | None = None
         self._chunk_count = 0
@@ -77,7 +89,7 @@ class StreamLog:
     def take(self) -> EmitCall:
         """Returns the event for the unsent chunks. Without any, it is a heartbeat."""
         emit_id = secrets.token_urlsafe(16)
-        fields = {"room": self._room, "namespace": self._namespace, "id": emit_id, "event": "chunks"}
+        fields = {"room": self.room, "namespace": self.namespace, "id": emit_id, "event": "chunks"}
         body = f'{self._routes.encode(fields)[:-1]},"args":[{self._chunk_count},[{",".join(self._pending)}]]}}'
         self._chunk_count += len(self._pending)
         self._pending, self._pending_length = [], 0
@@ -94,22 +106,28 @@ class StreamLog:
     def stop(self) -> EmitCall:
         return self._emit("end", [{"outcome": "stopped"}])
 
+    def announce_stop(self) -> EmitCall:
+        """Unlike the data, `except` is shown to no client that might get into the stop room."""
+        target = {"room": stop_room_of(self.room), "namespace": self.namespace}
+        return self._routes.emit({**target, "event": "end", "except": self.room})
+
     def poll(self) -> Call[History]:
-        query = {"namespace": self._namespace, "after": self._offset, "limit": PAGE_SIZE}
-        call = self._routes.history(self._room, query)
-        call.queue = "polls"
-        return call
+        return poll_call(self._routes, self.room, self.namespace, self._offset)
+
+    def record_stop(self) -> None:
+        self._outcome = "stopped"
+        self.error = StreamStopped(f"the stream in {self.room} was stopped")
 
     def check_stored(self, response: Accepted | Acknowledged) -> None:
         if "offset" not in response:
-            raise ApiError("invalid_params", f"a stream needs a recoverable room, and {self._room} is not one")
+            raise ApiError("invalid_params", f"a stream needs a recoverable room, and {self.room} is not one")
 
     def record_first_page(self, page: History) -> None:
         """Of two writers, the one whose event is first in the room wins. Readers ignore the other's."""
         first = next((it for it in page["events"] if it["event"] == "chunks"), None)
         self.record_page(page)
         if (first and first["id"] != self._start_id) or self._outcome not in (None, "stopped"):
-            raise ApiError("conflict", f"{self._room} already has a stream; give each stream a new room")
+            raise ApiError("conflict", f"{self.room} already has a stream; give each stream a new room")
         if self.error:
             raise self.error
         self.is_open = True
@@ -121,7 +139,7 @@ class StreamLog:
         if end and isinstance(end[0], dict) and self._outcome is None:
             self._outcome = end[0].get("outcome")
         if self._outcome == "stopped" or (self._outcome and self.is_open):
-            self.error = StreamStopped(f"the stream in {self._room} was stopped")
+            self.record_stop()
         return page["next"] is not None and self._outcome is None
 
     def record_poll_error(self, error: ApiError) -> None:
@@ -130,5 +148,5 @@ class StreamLog:
             self._offset = None
 
     def _emit(self, event: str, args: list[Any], emit_id: str | None = None) -> EmitCall:
-        target = {"room": self._room, "namespace": self._namespace}
+        target = {"room": self.room, "namespace": self.namespace}
         return self._routes.emit({**target, "id": emit_id, "event": event, "args": args})
