@@ -462,6 +462,7 @@ where
             sessions.watch_ended_sessions(hub).await
         });
     }
+    application.webhooks.attach(&local.room_index, &relay);
     services.local_node.attach(&local);
     tasks.spawn("server failover", link::run_failover_loop(local.clone()));
     tasks.spawn("server directory", server_directory);

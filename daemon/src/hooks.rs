@@ -12,27 +12,28 @@
 //! | `metrics` | counters and failure logs |
 //! | `client` | HTTP client, with retries and backoff |
 //! | `actions` | runs the actions that a response requests |
-//! | `connections` | tracks connected clients, so that disconnects survive a crash |
-//! | `disconnects` | persists those connections and reports their disconnects |
-//! | `handover` | hands a draining node's disconnects to a peer |
+//! | `routes` | PURE: which hook follows a room or a socket |
+//! | `ledger` | PURE: what is present, and what a hook has been told of it |
+//! | `election` | PURE: which node reports |
+//! | `reports` | reports rooms, users and disconnects |
 //! | `worker` | sends queued events and handles the responses |
 
 mod actions;
 mod batching;
 mod client;
-mod connections;
-mod disconnects;
-mod handover;
+mod election;
 mod hook;
+mod ledger;
 mod metrics;
 mod outage;
 mod queue;
+mod reports;
 mod response;
+mod routes;
 mod wire;
 mod worker;
 
 use std::{
-    collections::HashSet,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -41,24 +42,18 @@ use std::{
 };
 
 pub(crate) use client::HookError;
-use connections::NamespacedUserId;
 use hook::QueuedEvent;
 pub(crate) use hook::{Hook, HookRequest, HookResult};
 pub(crate) use queue::QueueFull;
+pub(crate) use reports::ListRoomsError;
+use reports::Reports;
 pub(crate) use response::{HookRejection, HookResponse};
-use serde_json::value::RawValue;
+use routes::Routes;
 use tidings_config as config;
 use tidings_config::HookEvent;
-use tidings_dataplane::handler::{Effect, SocketContext, SocketView};
-use tidings_protocol::reason::Reason;
+use tidings_dataplane::handler::{Effect, SocketContext};
 use tidings_storage::Store;
 use tokio::sync::{Semaphore, oneshot};
-
-/// Name of the query that asks other nodes which of the given sockets have reconnected to them.
-const RECONNECTED_SOCKETS_QUERY_NAME: &str = "hooks:here";
-
-/// Name of the query that asks other nodes which of the given users are connected to them.
-const CONNECTED_USERS_QUERY_NAME: &str = "hooks:present";
 
 /// Maximum number of pending requests to hooks for a subscriber's initial data. Each occupies a
 /// control plane job, which logins also need.
@@ -70,6 +65,7 @@ pub struct Hooks {
     hooks: Arc<[Arc<Hook>]>,
     settings: Arc<[config::Hook]>,
     snapshot_request_permits: Arc<Semaphore>,
+    reports: Arc<Reports>,
 }
 
 impl Default for Hooks {
@@ -78,13 +74,15 @@ impl Default for Hooks {
             hooks: Arc::new([]),
             settings: Arc::new([]),
             snapshot_request_permits: Arc::new(Semaphore::new(MAX_PENDING_SNAPSHOT_REQUESTS)),
+            reports: Arc::default(),
         }
     }
 }
 
 impl Hooks {
     /// Creates the configured hooks.
-    pub fn new(settings: &[config::Hook]) -> Result<Self, String> {
+    pub fn new(config: &config::Config) -> Result<Self, String> {
+        let settings = &config.hooks[..];
         let mut hooks: Vec<Arc<Hook>> = Vec::new();
         for hook in settings {
             let names: Vec<_> = hooks.iter().map(|hook| hook.name().to_owned()).collect();
@@ -93,6 +91,7 @@ impl Hooks {
         Ok(Self {
             hooks: hooks.into(),
             settings: settings.into(),
+            reports: Arc::new(Reports::new(Routes::new(config))),
             ..Self::default()
         })
     }
@@ -153,7 +152,7 @@ impl Hooks {
         let remaining = Arc::new(AtomicUsize::new(deciding.len()));
         for hook in deciding {
             let (remaining, reject) = (remaining.clone(), reject.clone());
-            hook.request_connect_approval(context, move |response| match response {
+            let event = hook.build_connect_event(&context.socket, move |response| match response {
                 Ok(HookResponse {
                     rejection: Some(rejection),
                     ..
@@ -162,58 +161,8 @@ impl Hooks {
                 Ok(_) => Vec::new(),
                 Err(_) => vec![Effect::CloseForRetry],
             });
+            self.enqueue_connect(hook, context, event);
         }
-    }
-
-    /// Called when a client has connected.
-    pub(crate) fn on_connect(&self, socket: &SocketView<'_>) {
-        for hook in self.hooks.iter() {
-            // Hooks that handle `connect` already track the client since its admission.
-            if hook.handles_event(socket.namespace, HookEvent::Disconnect)
-                && !hook.handles_event(socket.namespace, HookEvent::Connect)
-            {
-                hook.on_connect(socket);
-            }
-        }
-    }
-
-    /// Called when a client has disconnected.
-    pub(crate) fn on_disconnect(&self, socket: &SocketView<'_>, reason: Reason) {
-        for hook in self.hooks.iter() {
-            if hook.handles_event(socket.namespace, HookEvent::Disconnect) {
-                hook.on_disconnect(socket, reason);
-            }
-        }
-    }
-
-    /// Responds to a query from a peer's hooks. Returns `None` for other events.
-    pub(crate) fn handle_peer_query(
-        &self,
-        event: &str,
-        args: &[Box<RawValue>],
-    ) -> Option<Box<RawValue>> {
-        let query = args.first()?.get();
-        let hooks = self.hooks.iter();
-        let response = match event {
-            RECONNECTED_SOCKETS_QUERY_NAME => {
-                let sockets: Vec<(String, u64)> = serde_json::from_str(query).ok()?;
-                let found = hooks
-                    .flat_map(|hook| hook.connection_tracker.filter_reconnected_sockets(&sockets));
-                serde_json::value::to_raw_value(&found.collect::<Vec<_>>())
-            }
-            CONNECTED_USERS_QUERY_NAME => {
-                let users: Vec<NamespacedUserId> = serde_json::from_str(query).ok()?;
-                let found =
-                    hooks.flat_map(|hook| hook.connection_tracker.filter_connected_users(&users));
-                serde_json::value::to_raw_value(&found.collect::<HashSet<_>>())
-            }
-            handover::ADOPT_DISCONNECTS_QUERY_NAME => {
-                let request = serde_json::from_str(query).ok()?;
-                serde_json::value::to_raw_value(&self.adopt_disconnects(request))
-            }
-            _ => return None,
-        };
-        response.ok()
     }
 
     /// Asks `hook` for the initial data (snapshot) of a new subscriber. The request is queued when
@@ -252,6 +201,6 @@ impl Hooks {
 
     /// Runs the workers of all hooks for the lifetime of the node.
     pub(crate) async fn run_workers(&self, store: Store, deps: worker::WorkerDeps) {
-        worker::run(&self.hooks, &store, deps).await;
+        worker::run(self, &store, deps).await;
     }
 }

@@ -354,7 +354,7 @@ async fn build_application(
         cluster.queries.clone(),
     );
     let handler = handler.with_linked_namespaces(linked);
-    let webhooks = Hooks::new(&config.hooks)?;
+    let webhooks = Hooks::new(config)?;
     let handler = handler.with_hooks(webhooks.clone());
     let handler: Arc<dyn ApplicationHandler> = Arc::new(handler);
     let (client_handler, admin_ui) =

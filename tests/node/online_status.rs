@@ -11,14 +11,12 @@ async fn start_node_with_connection_hooks(server: &MockWebhookServer) -> Running
     NodeBuilder::new().toml_tables(&tables).start().await
 }
 
-/// Computes the online users from the recorded hook events. With `uses_others_field`, a user stays
-/// online after a disconnect whose `others` field reports further connections, as `docs/hooks.md`
-/// recommends.
-fn compute_online_users(server: &MockWebhookServer, uses_others_field: bool) -> BTreeSet<String> {
+/// Computes the online users from the recorded hook events, as `docs/hooks.md` recommends.
+fn compute_online_users(server: &MockWebhookServer) -> BTreeSet<String> {
     let mut online = BTreeSet::new();
     for event in server.received_events() {
         let user = event["user"].as_str().expect("event has a user").to_owned();
-        if event["event"] == "connect" || uses_others_field && event["others"] == true {
+        if event["event"] == "connect" || event["others"] == true {
             online.insert(user);
         } else {
             online.remove(&user);
@@ -46,17 +44,15 @@ async fn user_stays_online_across_page_reload() {
     let page = node.connect_client(&session).await;
     server.wait_for_events("disconnect", 2).await;
     assert!(
-        compute_online_users(&server, false).contains("ann"),
+        compute_online_users(&server).contains("ann"),
         "{:?}",
         server.received_events()
     );
     page.disconnect().await;
     let disconnects = server.wait_for_events("disconnect", 3).await;
-    assert!(
-        disconnects.iter().all(|end| end["others"] == false),
-        "{disconnects:?}"
-    );
-    assert_eq!(compute_online_users(&server, true), BTreeSet::new());
+    let others: Vec<_> = disconnects.iter().map(|end| &end["others"]).collect();
+    assert_eq!(others, [true, true, false]);
+    assert_eq!(compute_online_users(&server), BTreeSet::new());
 }
 
 #[tokio::test]
@@ -71,11 +67,11 @@ async fn user_stays_online_until_last_page_closes() {
     one.disconnect().await;
     let end = server.wait_for_events("disconnect", 1).await.remove(0);
     assert_eq!(end["others"], true);
-    assert!(compute_online_users(&server, true).contains("ann"));
+    assert!(compute_online_users(&server).contains("ann"));
     two.disconnect().await;
     let end = server.wait_for_events("disconnect", 2).await.remove(1);
     assert_eq!(end["others"], false);
-    assert_eq!(compute_online_users(&server, true), BTreeSet::new());
+    assert_eq!(compute_online_users(&server), BTreeSet::new());
 }
 
 #[tokio::test]

@@ -209,6 +209,7 @@ mod tests {
             "max_bytes",
             "presence_interval",
             "presence_claims",
+            "presence_state",
             "require",
             "guests",
             "history",

@@ -44,6 +44,8 @@ settings! {
         presence_interval: Duration = Duration::ZERO, DURATION_OR_OFF_TYPE;
         /// Claims of each user that presence events include.
         presence_claims: Vec<String> = Vec::new(), CLAIM_NAME_LIST_TYPE, reloadable;
+        /// Whether each member's connection may set a small JSON state, which the others see.
+        presence_state: bool = false, BOOLEAN_TYPE;
         /// Claims that a subscriber must have, such as a role.
         require: RequiredClaims = RequiredClaims::default(), REQUIRED_CLAIMS_TYPE, reloadable;
         /// Whether clients without a login may connect to the namespace and subscribe to this

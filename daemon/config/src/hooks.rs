@@ -12,11 +12,11 @@ use super::defaults::MAIN_NAMESPACE;
 use super::keys::settings;
 use super::problem::ProblemCollector;
 use super::value_type;
-use super::{Config, RedactedUrl, Secret};
+use super::{Channel, Config, RedactedUrl, Secret};
 use crate::tls;
 
-pub use event::HookEvent;
 use event::matches_name;
+pub use event::{HookEvent, RoomReport};
 pub(super) use event_names::{check_event_names, unsubscribe_event_warnings};
 
 settings! {
@@ -26,9 +26,10 @@ settings! {
         /// URL to which events are sent as POST requests.
         url: RedactedUrl = RedactedUrl::default(), HTTP_OR_HTTPS_URL_TYPE, secret;
         /// Events to send: "connect", "disconnect", "subscribe:NAME" (authorizes a subscription),
-        /// "snapshot:NAME" (provides its initial data) and any event that clients emit. A
-        /// trailing * is a wildcard. It never matches "connect" or "disconnect", and matches
-        /// subscriptions and snapshots only after their full prefix, as in "subscribe:*".
+        /// "snapshot:NAME" (provides its initial data), the pairs "room-occupied:NAME" and
+        /// "room-empty:NAME", "user-joined:NAME" and "user-left:NAME", and any event that clients
+        /// emit. A trailing * is a wildcard. It never matches "connect" or "disconnect", and matches
+        /// a channel's events only after their full prefix, as in "subscribe:*".
         events: Vec<String> = Vec::new(), EVENT_PATTERN_LIST_TYPE;
         /// Namespace whose events are sent.
         namespace: String = MAIN_NAMESPACE.into(), NAMESPACE_NAME_TYPE;
@@ -67,6 +68,13 @@ impl Hook {
             .any(|pattern| matches_name(pattern, channel))
     }
 
+    /// Returns whether this hook lists `report` for the channel called `name`.
+    pub fn follows(&self, report: RoomReport, name: &str, channel: &Channel) -> bool {
+        self.namespace == channel.namespace
+            && (channel.presence || !report.needs_presence())
+            && self.matches_event(HookEvent::Report(report, name))
+    }
+
     /// Returns whether `event` is sent to this hook.
     pub fn matches_event(&self, event: HookEvent<'_>) -> bool {
         self.events
@@ -76,6 +84,16 @@ impl Hook {
 }
 
 impl Config {
+    /// Returns whether a hook follows the rooms of the channel called `name`, or their users.
+    pub(super) fn reports_on(&self, name: &str, channel: &Channel) -> bool {
+        let follows = |hook: &Hook| {
+            RoomReport::ALL
+                .iter()
+                .any(|it| hook.follows(*it, name, channel))
+        };
+        self.hooks.iter().any(follows)
+    }
+
     /// Returns the hooks that list an event of a namespace.
     pub(super) fn hooks_for(
         &self,
@@ -166,6 +184,9 @@ mod tests {
             ("subscribe:*", "subscribe:orders", true),
             ("subscribe:o*", "subscribe:orders", true),
             ("snapshot:*", "subscribe:orders", false),
+            ("*", "room-empty:orders", false),
+            ("room-empty:*", "room-empty:orders", true),
+            ("room-empty:*", "room-occupied:orders", false),
             ("conn*", "connect", false),
             ("disconnect", "disconnect", true),
         ] {

@@ -70,7 +70,7 @@ pub use claim_rules::RequiredClaims;
 pub use client_ip::ClientIpHeader;
 pub use defaults::is_built_in_collection;
 pub use file_digests::FileDigests;
-pub use hooks::{Hook, HookEvent};
+pub use hooks::{Hook, HookEvent, RoomReport};
 pub use key_source::ClusterKeySource;
 pub use keys::{
     AcmeSettings, AdminUiSettings, AuthSettings, ClusterSettings, DrainSettings, EngineIoSettings,

@@ -282,6 +282,17 @@ proxy_protocol = true
     }
 
     #[test]
+    fn adding_a_channel_that_a_hook_follows_needs_restart() {
+        let running = "hooks = [{ url = 'http://a/', secret = '0123456789abcdef', \
+                       events = ['room-occupied:*', 'room-empty:*'] }]\n\
+                       channels.a = { rooms = ['a'] }\n";
+        let requested = format!("{running}channels.b = {{ rooms = ['b'] }}\n");
+        let needs_restart = (vec![], vec!["channels.b".to_owned()]);
+        assert_eq!(plan_reload(running, &requested), needs_restart);
+        assert_eq!(plan_reload(&requested, running), needs_restart);
+    }
+
+    #[test]
     fn changing_presence_interval_needs_restart() {
         let channel = "[channels.a]\nrooms = ['a']\npresence = true\n";
         let change = plan_reload(channel, &format!("{channel}presence_interval = '1s'"));

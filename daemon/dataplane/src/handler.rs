@@ -77,6 +77,11 @@ pub trait ApplicationHandler: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether a hook is told when a room becomes occupied or empty. Must not change.
+    fn is_occupancy_reported(&self, _namespace: &str, _room: &str) -> bool {
+        false
+    }
+
     /// Returns the minimum time between two batches of a room's presence events, if they are
     /// batched.
     fn presence_interval(&self, _namespace: &str, _room: &str) -> Option<std::time::Duration> {
@@ -424,6 +429,8 @@ pub enum Effect {
     LeaveRoom(Arc<str>),
     /// Removes the socket from rooms that its client did not ask to leave, and tells the client.
     EvictFromRooms(Vec<Arc<str>>, LossReason),
+    /// Sets the socket's presence state in one of its rooms to this JSON, or clears it.
+    SetPresenceState(Arc<str>, Option<Arc<str>>),
     /// Disconnects the socket from its namespace.
     Disconnect {
         /// Whether to close the whole connection too.

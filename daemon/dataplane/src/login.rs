@@ -2,6 +2,7 @@
 
 mod grants;
 mod join_log;
+mod member_states;
 mod past_rooms;
 mod removal_log;
 
@@ -10,6 +11,8 @@ use std::{fmt, sync::Arc};
 pub use grants::Grantor;
 pub(crate) use join_log::JoinRow;
 pub use join_log::{JoinLog, LossReason};
+pub(crate) use member_states::MemberState;
+pub use member_states::MemberStates;
 pub(crate) use past_rooms::ReceivedRange;
 pub(crate) use removal_log::RemovalLog;
 pub use removal_log::RequestTicket;

@@ -198,7 +198,7 @@ impl Peers {
     }
 
     /// Returns the names of the live peers.
-    pub(crate) fn live_peer_names(&self) -> Vec<Arc<str>> {
+    pub fn live_peer_names(&self) -> Vec<Arc<str>> {
         self.cluster()
             .map(Cluster::live_peer_names)
             .unwrap_or_default()

@@ -10,9 +10,11 @@ mod value_contents;
 
 pub(crate) use latest_values::{LatestValue, LatestValues};
 pub(crate) use namespaces::{Namespaces, UNKNOWN_NAMESPACE_ID};
-pub(crate) use presence::{
-    PeerSyncProgress, Presence, PresenceChangePage, PresenceEvent, UserInRoom,
+pub use presence::{
+    EntryChange, EntryStatus, LEAVE_GRACE_PERIOD, Presence, PresenceEntry, ReporterEntry,
+    SocketEntry, SocketPhase, StateEntry, UserInRoom,
 };
+pub(crate) use presence::{EntryEdit, PeerSyncProgress, PresenceChangePage, PresenceEvent};
 pub(crate) use registry::RoomRegistry;
 pub(crate) use socket_ids::SocketIdRegistry;
 pub(crate) use value_contents::ValueContent;
@@ -31,8 +33,8 @@ pub struct RoomIndex {
     pub(crate) latest_values: LatestValues,
     deleted_values: deleted_values::DeletedValues,
     pub(crate) namespaces: Namespaces,
-    /// The users in each room that has presence enabled.
-    pub(crate) presence: Presence,
+    /// What is present at each node.
+    pub presence: Presence,
 }
 
 impl RoomIndex {
@@ -54,7 +56,7 @@ impl RoomIndex {
             .enforce_limit(newest, &self.shards_by_room);
     }
 
-    /// Returns the estimated memory of presence, which has the users of all nodes.
+    /// Returns the estimated memory of presence, which has the entries of all nodes.
     pub fn presence_bytes(&self) -> usize {
         self.presence.memory_bytes()
     }

@@ -170,6 +170,10 @@ impl ApplicationHandler for AdminUiHandler {
         }
     }
 
+    fn is_occupancy_reported(&self, namespace: &str, room: &str) -> bool {
+        self.inner_handler.is_occupancy_reported(namespace, room)
+    }
+
     fn presence_interval(&self, namespace: &str, room: &str) -> Option<std::time::Duration> {
         self.inner_handler.presence_interval(namespace, room)
     }

@@ -50,11 +50,8 @@ impl ChannelHandler {
         event: &ClientEvent<'_>,
     ) -> Result<EventOutcome, EventError> {
         let (socket, user, name) = (context.socket, socket_user_id(context), &*event.event.name);
-        let counted = self
-            .limits
-            .try_count_client_event(socket.limit_key, now_ms());
-        counted.map_err(|wait| EventError::rate_limited(wait.seconds()))?;
-        let SentArgument { room, data } = parse_argument(event)?;
+        self.count_client_event(context)?;
+        let SentArgument { room, data } = parse_argument(event, "data")?;
         let limit = self.limits.rules().client_event_bytes;
         if data.is_some_and(|data| data.get().len() > limit) {
             return Err(EventError::new(
@@ -62,19 +59,8 @@ impl ChannelHandler {
                 format!("data must be at most {limit} bytes"),
             ));
         }
-        let is_member = room != BROADCAST_ROOM
-            && context.rooms.iter().any(|it| **it == *room)
-            && !socket.join_log.is_pending(&room);
-        let approval = approval_of(socket.join_log.granting_channels(&room));
-        let is_allowed = is_member
-            && self.with_rules_for(&socket, |rules, applicant| {
-                let mut listing = rules
-                    .channels
-                    .iter()
-                    .filter(|(_, it)| self.lists_client_event(it, socket.namespace, name));
-                listing.any(|(channel, _)| rules.lends_rights(channel, applicant, approval, &room))
-            });
-        if !is_allowed {
+        let lists_event = |it: &Channel| self.lists_client_event(it, socket.namespace, name);
+        if !self.has_right_in_room(context, &room, lists_event) {
             let message = "the socket is not in that room, or may not send this event to it";
             return Err(EventError::new("forbidden", message));
         }
@@ -104,6 +90,35 @@ impl ChannelHandler {
         Ok(EventOutcome::Deferred)
     }
 
+    /// Counts something that a member sends to the others against its user's limit.
+    pub(super) fn count_client_event(&self, context: &SocketContext<'_>) -> Result<(), EventError> {
+        let counted = self
+            .limits
+            .try_count_client_event(context.socket.limit_key, now_ms());
+        counted.map_err(|wait| EventError::rate_limited(wait.seconds()))
+    }
+
+    /// Returns whether the socket is in `room`, with the rights of a channel that `gives_right`.
+    pub(super) fn has_right_in_room(
+        &self,
+        context: &SocketContext<'_>,
+        room: &str,
+        gives_right: impl Fn(&Channel) -> bool,
+    ) -> bool {
+        let socket = context.socket;
+        let approval = approval_of(socket.join_log.granting_channels(room));
+        room != BROADCAST_ROOM
+            && context.rooms.iter().any(|it| **it == *room)
+            && !socket.join_log.is_pending(room)
+            && self.with_rules_for(&socket, |rules, applicant| {
+                rules.channels.iter().any(|(name, channel)| {
+                    gives_right(channel)
+                        && channel.namespace == **socket.namespace
+                        && rules.lends_rights(name, applicant, approval, room)
+                })
+            })
+    }
+
     fn lists_client_event(&self, channel: &Channel, namespace: &str, event: &str) -> bool {
         channel.client_events.iter().any(|name| name == event)
             && self.is_channel_in_namespace(channel, namespace)
@@ -127,11 +142,19 @@ fn acknowledge_broadcast(id: u64) -> BroadcastReply {
     })
 }
 
-fn parse_argument<'a>(event: &ClientEvent<'a>) -> Result<SentArgument<'a>, EventError> {
+/// Parses an argument that has a room, and any JSON in `field`.
+pub(super) fn parse_argument<'a, T: Deserialize<'a>>(
+    event: &ClientEvent<'a>,
+    field: &str,
+) -> Result<T, EventError> {
     let parsed = match event.event.args[..] {
         [argument] if event.attachments.is_empty() => serde_json::from_str(argument.get()).ok(),
         _ => None,
     };
-    let message = "the only argument must be an object with the string room, and any JSON as data";
-    parsed.ok_or_else(|| EventError::new("invalid_params", message))
+    parsed.ok_or_else(|| {
+        let message = format!(
+            "the only argument must be an object with the string room, and any JSON as {field}"
+        );
+        EventError::new("invalid_params", message)
+    })
 }

@@ -102,6 +102,7 @@ fn channel_digest(name: &str, channel: &Channel) -> ChannelDigest {
         presence,
         presence_interval,
         presence_claims,
+        presence_state,
         require,
         guests,
         // Settings that only permit others make no difference between two running nodes.
@@ -141,6 +142,7 @@ fn channel_digest(name: &str, channel: &Channel) -> ChannelDigest {
     let changed = [
         history.then(|| json!("history")),
         per_event.then(|| json!("per_event")),
+        presence_state.then(|| json!("presence_state")),
         snapshot.as_ref().map(describe_snapshot),
         stored.as_ref().map(describe_stored_list),
     ];

@@ -88,7 +88,7 @@ impl Gateway {
         )
         .await;
         node.webhooks
-            .hand_over_disconnects(&node.relay, &store, handover_deadline(deadline))
+            .hand_over_reports((&node, &node.relay), &store, handover_deadline(deadline))
             .await;
         node.relay
             .hand_over_linked_servers(&node, handover_deadline(deadline))
@@ -167,7 +167,7 @@ async fn finish_accepted_work(node: &Node, tasks: &TaskTracker, deadline: Instan
 /// Time that hooks get to process the events that clients sent before they moved.
 const HOOK_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Maximum time to hand over disconnects, linked servers or last values. It lets a disconnect that
+/// Maximum time to hand over hooks' reports, linked servers or last values. It lets a disconnect that
 /// no peer takes become due and be reported.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(6);
 

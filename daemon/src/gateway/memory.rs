@@ -169,7 +169,8 @@ fn sample(node: &Node, charges: &mut [MemoryCharge], feeds: &mut FeedEstimator) 
     let peer_room_count = node.relay.cluster().map_or(0, |it| it.peer_room_count());
     let room_bytes = room_count * ROOM_BYTES
         + peer_room_count * PEER_ROOM_BYTES
-        + node.room_index.presence_bytes();
+        + node.room_index.presence_bytes()
+        + node.webhooks.ledger_bytes();
     set(
         MemoryUse::Connections,
         client_state_bytes(node) + room_bytes + recovery_bytes,

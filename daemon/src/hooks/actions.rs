@@ -42,6 +42,12 @@ impl ActionRunner {
                     emits.push(submit_emit(&mut sender, &payload.namespace, *emit, id).await);
                     continue;
                 }
+                _ if payload.socket_id.is_empty() => {
+                    outcomes.push(Err(
+                        "a report on a room has no socket; only emit applies".into()
+                    ));
+                    continue;
+                }
                 HookAction::JoinRooms(rooms) => {
                     let invalid = rooms.iter().find_map(|it| RoomName::validate(it).err());
                     outcomes.extend(invalid.map(|error| Err(format!("join: {error}"))));

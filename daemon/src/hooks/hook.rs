@@ -1,4 +1,4 @@
-//! A single hook: its URL, its event queue, and the clients that it tracks.
+//! A single hook: its URL, its event queue, and its ledger.
 
 use std::{
     sync::{
@@ -19,23 +19,21 @@ use tidings_config::HookEvent;
 use tidings_dataplane::{
     handler::{Effect, EffectSender, SocketContext, SocketView},
     ingress::relay::ClusterRelay,
+    room_index::SocketEntry,
 };
-use tidings_protocol::reason::Reason;
 use tokio::sync::{Notify, oneshot};
 
 use super::{
     batching::AdaptiveBatching,
     client::{HookClient, HookError},
-    connections::{
-        ConnectionPhase, ConnectionTracker, PendingDisconnect, SocketIdentity, TrackedConnection,
-    },
+    ledger::Ledger,
     metrics::HookMetrics,
     queue::{self, HookEventQueue, QueueFull},
     response::HookResponse,
     wire::{ConnectDetails, HookPayload, SenderDetails},
 };
 
-/// Maximum queueing time of a connect or disconnect event while the hook is responsive, in
+/// Maximum queueing time of a connect or a report while the hook is responsive, in
 /// multiples of the hook's timeout.
 const LIFECYCLE_QUEUE_TIMEOUT_MULTIPLIER: u32 = 20;
 
@@ -60,8 +58,12 @@ pub(crate) struct Hook {
     batching: Mutex<AdaptiveBatching>,
     /// Notified when the queue may have events ready to send.
     pub(super) queue_changed_notify: Notify,
-    pub(super) connection_tracker: ConnectionTracker,
-    /// Relay to other nodes, set when the worker starts.
+    pub(super) ledger: Mutex<Ledger>,
+    pub(super) rows_changed_notify: Notify,
+    pub(super) row_write_waiters: Mutex<Vec<oneshot::Sender<()>>>,
+    /// Held during a write of the ledger's rows, which keeps the writes in order.
+    pub(super) row_write_turn: tokio::sync::Mutex<()>,
+    /// Relay to other nodes, set when the node starts.
     pub(super) cluster_relay: OnceLock<Arc<ClusterRelay>>,
     /// Sequence number of the latest event.
     last_event_seq: AtomicU64,
@@ -77,17 +79,16 @@ pub(super) type ResponseHandler = Box<dyn FnOnce(HookResult) -> Vec<Effect> + Se
 /// An event that is queued for, or in flight to, a hook.
 pub(super) struct QueuedEvent {
     pub(super) payload: HookPayload,
-    /// Key of the queue lane within which events stay in order: the socket id, or the user for
-    /// connects and disconnects.
+    /// Key of the queue lane within which events stay in order: the socket id, the user for
+    /// connects and disconnects, or the room for its reports.
     pub(super) ordering_key: Arc<str>,
     pub(super) queued_at: Instant,
     /// Maximum queueing time while the hook is responsive, in multiples of the hook's timeout.
     pub(super) queue_timeout_multiplier: u32,
     /// Whether the event has waited too long and will fail without being sent.
     pub(super) is_expired: bool,
-    /// Resolves when the connection record is persisted, which must happen before the event is
-    /// sent.
-    pub(super) connection_persisted_rx: Option<oneshot::Receiver<()>>,
+    /// Resolves when the ledger's row is stored, which must happen before the event is sent.
+    pub(super) rows_written_rx: Option<oneshot::Receiver<()>>,
     /// Yields the handle for applying effects to the client's socket, if there is one.
     pub(super) socket_effect_sender_rx: Option<oneshot::Receiver<EffectSender>>,
     pub(super) on_response: ResponseHandler,
@@ -125,9 +126,17 @@ impl QueuedEvent {
             queued_at: Instant::now(),
             queue_timeout_multiplier: EVENT_QUEUE_TIMEOUT_MULTIPLIER,
             is_expired: false,
-            connection_persisted_rx: None,
+            rows_written_rx: None,
             socket_effect_sender_rx: None,
             on_response,
+        }
+    }
+
+    /// Creates a connect or a report, which may wait longer than a client's event.
+    pub(super) fn for_lifecycle(payload: HookPayload, on_response: ResponseHandler) -> Self {
+        Self {
+            queue_timeout_multiplier: LIFECYCLE_QUEUE_TIMEOUT_MULTIPLIER,
+            ..Self::new(payload, on_response)
         }
     }
 }
@@ -148,7 +157,10 @@ impl Hook {
             queue: Mutex::new(HookEventQueue::new(settings.ordered)),
             batching: Mutex::new(AdaptiveBatching::new(settings.timeout, Instant::now())),
             queue_changed_notify: Notify::new(),
-            connection_tracker: ConnectionTracker::default(),
+            ledger: Mutex::new(Ledger::new(settings.url.expose(), &settings.namespace)),
+            rows_changed_notify: Notify::new(),
+            row_write_waiters: Mutex::default(),
+            row_write_turn: tokio::sync::Mutex::default(),
             cluster_relay: OnceLock::new(),
             last_event_seq: AtomicU64::new(now_ms() * 1000),
             metrics: HookMetrics::default(),
@@ -196,14 +208,12 @@ impl Hook {
         self.settings.namespace == namespace && self.settings.matches_event(event)
     }
 
-    /// Queues a `connect` event that asks whether a new or recovering client may connect.
-    pub(super) fn request_connect_approval(
-        self: &Arc<Self>,
-        context: &mut SocketContext<'_>,
+    /// Builds a `connect` event, which asks whether a new or recovering client may connect.
+    pub(super) fn build_connect_event(
+        &self,
+        socket: &SocketView<'_>,
         on_response: impl FnOnce(HookResult) -> Vec<Effect> + Send + 'static,
-    ) {
-        let socket = &context.socket;
-        let is_recovered = socket.was_recovered;
+    ) -> QueuedEvent {
         let details = ConnectDetails::new(socket, &self.settings);
         let request = HookRequest {
             event_name: HookEvent::Connect.into(),
@@ -211,144 +221,37 @@ impl Hook {
             rooms: Vec::new(),
             expects_ack: false,
         };
-        let payload = self.build_payload(socket, request);
-        let (id, seq) = (payload.socket_id.clone(), payload.seq);
-        let queued = |on_response: ResponseHandler| QueuedEvent {
-            queue_timeout_multiplier: LIFECYCLE_QUEUE_TIMEOUT_MULTIPLIER,
-            ..QueuedEvent::new(payload, on_response)
-        };
-        // These events bypass the queue limits, since their number is bounded by the number of
-        // clients.
-        let sent = if self.handles_event(socket.namespace, HookEvent::Disconnect) {
-            let hook = self.clone();
-            let mut queued = queued(Box::new(move |result| {
-                hook.on_connect_approval_result(&id, seq, &result);
-                on_response(result)
-            }));
-            let identity = socket_identity(socket, seq);
-            let mut connections = self.connection_tracker.state();
-            if !is_recovered {
-                let relay = self.cluster_relay.get();
-                let is_alone = relay.is_some_and(|relay| relay.cluster().is_none());
-                for (disconnect, has_others) in
-                    connections.take_pending_user_disconnects(&identity, is_alone)
-                {
-                    self.report_disconnect(&disconnect, has_others);
-                }
-            }
-            if connections.is_reporting_user_disconnect(&identity) {
-                queued.ordering_key = user_ordering_key(&identity, socket.id);
-            }
-            let connection = TrackedConnection {
-                identity,
-                engine_connection_id: Some(socket.connection_id.clone()),
-                is_known_to_app: is_recovered,
-                phase: ConnectionPhase::AwaitingAdmission,
-            };
-            queued.connection_persisted_rx =
-                Some(connections.on_connect(self.url(), socket.id, connection));
-            let sent = self.enqueue_socket_event(context, queued, true);
-            drop(connections);
-            self.connection_tracker.pending_writes_notify.notify_one();
-            sent
-        } else {
-            self.enqueue_socket_event(context, queued(Box::new(on_response)), true)
-        };
-        if sent.is_err() {
+        QueuedEvent::for_lifecycle(self.build_payload(socket, request), Box::new(on_response))
+    }
+
+    /// Queues a `connect` event. It bypasses the queue's limits, since there is one per client.
+    pub(super) fn enqueue_connect(&self, context: &mut SocketContext<'_>, event: QueuedEvent) {
+        if self.enqueue_socket_event(context, event, true).is_err() {
             context.push_effect(Effect::CloseForRetry);
         }
     }
 
-    /// Starts tracking a connected client, for a hook that handles `disconnect` but not `connect`.
-    pub(super) fn on_connect(&self, socket: &SocketView<'_>) {
-        let connection = TrackedConnection {
-            identity: socket_identity(socket, self.next_event_seq()),
-            engine_connection_id: Some(socket.connection_id.clone()),
-            is_known_to_app: socket.was_recovered,
-            phase: ConnectionPhase::Connected,
-        };
-        drop(
-            self.connection_tracker
-                .state()
-                .on_connect(self.url(), socket.id, connection),
-        );
-        self.connection_tracker.pending_writes_notify.notify_one();
-    }
-
-    /// Records that a client has disconnected. It may still reconnect before this is reported.
-    pub(super) fn on_disconnect(&self, socket: &SocketView<'_>, reason: Reason) {
-        self.connection_tracker
-            .on_disconnect(self.url(), socket, reason);
-    }
-
-    /// Updates the tracked connection with the result of its `connect` event.
-    fn on_connect_approval_result(&self, socket: &Arc<str>, seq: u64, result: &HookResult) {
-        let is_unknown_to_app = match result {
-            Ok(result) => result.rejection.is_some(),
-            Err(error) => error.is_undelivered(),
-        };
-        match result {
-            _ if is_unknown_to_app => {
-                self.connection_tracker
-                    .untrack_unadmitted_socket(self.url(), socket, seq)
-            }
-            Ok(_) => self.connection_tracker.on_admitted(socket, seq),
-            // The application may consider the client connected, so keep it and report its
-            // disconnect.
-            Err(_) => {}
+    /// Changes the ledger, and has its changed rows written.
+    pub(super) fn update_ledger<T>(&self, change: impl FnOnce(&mut Ledger) -> T) -> T {
+        let mut ledger = self.ledger.lock();
+        let result = change(&mut ledger);
+        if !ledger.rows.changes.is_empty() {
+            self.rows_changed_notify.notify_one();
         }
+        result
     }
 
-    /// Queues a `disconnect` event. Its id is the same on every retry.
-    ///
-    /// The caller must hold the connection tracker's lock, so that later events of the user are
-    /// queued after this one.
-    pub(super) fn report_disconnect(
-        self: &Arc<Self>,
-        disconnect: &PendingDisconnect,
-        has_others: bool,
-    ) {
-        let payload = HookPayload {
-            id: format!(
-                "{}:{}:end",
-                disconnect.socket_id, disconnect.identity.connect_event_seq
-            ),
-            seq: self.next_event_seq(),
-            event: HookEvent::Disconnect.into(),
-            socket_id: disconnect.socket_id.clone(),
-            user: disconnect.identity.user.clone(),
-            namespace: disconnect.identity.namespace.clone(),
-            args: to_raw_value(disconnect.reason).into_iter().collect(),
-            rooms: Vec::new(),
-            expects_ack: false,
-            has_other_connections: Some(has_others),
-            sender: None,
-        };
-        let ordering_key = user_ordering_key(&disconnect.identity, &disconnect.socket_id);
-        let (hook, disconnect) = (self.clone(), disconnect.clone());
-        let on_response: ResponseHandler = Box::new(move |result| {
-            match result {
-                Ok(_) => hook
-                    .connection_tracker
-                    .confirm_disconnect_reported(hook.url(), &disconnect),
-                Err(_) => hook
-                    .connection_tracker
-                    .on_disconnect_report_failed(&disconnect),
-            }
-            Vec::new()
-        });
-        let queued = QueuedEvent {
-            ordering_key,
-            queue_timeout_multiplier: LIFECYCLE_QUEUE_TIMEOUT_MULTIPLIER,
-            ..QueuedEvent::new(payload, on_response)
-        };
-        // A forced push fails only at shutdown, and then the next run reports the disconnect.
-        let _ = self.push_to_queue(queued, true);
+    /// Returns a receiver that closes once the ledger's changes so far are in the store.
+    pub(super) fn watch_row_writes(&self) -> oneshot::Receiver<()> {
+        let (written_tx, written_rx) = oneshot::channel();
+        self.row_write_waiters.lock().push(written_tx);
+        self.rows_changed_notify.notify_one();
+        written_rx
     }
 
-    /// Returns whether the socket has queued or in-flight events.
-    pub(super) fn has_pending_events(&self, socket: &str) -> bool {
-        self.queue().has_events_for_key(socket)
+    /// Returns whether there are queued or in-flight events with this ordering key.
+    pub(super) fn has_pending_events(&self, key: &str) -> bool {
+        self.queue().has_events_for_key(key)
     }
 
     fn enqueue_socket_event(
@@ -390,14 +293,13 @@ impl Hook {
             args: request.args,
             rooms: request.rooms,
             expects_ack: request.expects_ack,
-            has_other_connections: None,
-            sender: None,
+            ..HookPayload::default()
         }
     }
 
     /// Allocates the next event sequence number. It follows the cluster's time in microseconds, so
     /// that nodes can tell which of a socket's connections is the latest.
-    fn next_event_seq(&self) -> u64 {
+    pub(super) fn next_event_seq(&self) -> u64 {
         if let Some(relay) = self.cluster_relay.get() {
             self.last_event_seq
                 .fetch_max(relay.peers.clock.now_ns() / 1000, Relaxed);
@@ -434,24 +336,20 @@ fn payload_bytes(payload: &HookPayload) -> usize {
         .iter()
         .chain(&payload.sender)
         .map(|arg| arg.get().len());
-    let rooms = payload.rooms.iter().map(|room| room.len());
+    let rooms = payload
+        .rooms
+        .iter()
+        .chain(&payload.room)
+        .map(|room| room.len());
     FIXED_FIELD_BYTES + payload.event.len() + args.chain(rooms).sum::<usize>()
-}
-
-fn socket_identity(socket: &SocketView<'_>, connect_event_seq: u64) -> SocketIdentity {
-    SocketIdentity {
-        user: socket.user.cloned(),
-        namespace: socket.namespace.clone(),
-        connect_event_seq,
-    }
 }
 
 /// Returns the key under which a user's connects and disconnects are kept in order in the queue. It
 /// cannot collide with a socket id.
-fn user_ordering_key(identity: &SocketIdentity, socket: &Arc<str>) -> Arc<str> {
-    match &identity.user {
-        Some(user) => format!("{}\n{user}", identity.namespace).into(),
-        None => socket.clone(),
+pub(super) fn user_ordering_key(socket: &SocketEntry) -> Arc<str> {
+    match &socket.user {
+        Some(user) => format!("{}\n{user}", socket.namespace).into(),
+        None => socket.id.clone(),
     }
 }
 
@@ -462,17 +360,9 @@ mod tests {
     #[test]
     fn event_name_and_rooms_are_counted() {
         let payload = HookPayload {
-            id: "s:1".into(),
-            seq: 1,
             event: "e".repeat(1000),
-            socket_id: "s".into(),
-            user: None,
-            namespace: "/".into(),
-            args: Vec::new(),
             rooms: vec!["r".repeat(1000).into()],
-            expects_ack: false,
-            has_other_connections: None,
-            sender: None,
+            ..HookPayload::default()
         };
         let event = QueuedEvent::new(payload, Box::new(|_| Vec::new()));
         assert!((2000..event._charge.bytes()).contains(&queue::QueueItem::size_bytes(&event)));

@@ -78,7 +78,7 @@ impl HookMetrics {
         }
     }
 
-    /// Logs the failure counts of the last minute. `lost` is the number of disconnects that were
+    /// Logs the failure counts of the last minute. `lost` is the number of reports that were
     /// dropped unreported.
     pub(super) fn log_failure_summary(&self, url: &str, lost: u64) {
         let (requests, actions, writes) = {
@@ -103,8 +103,8 @@ impl HookMetrics {
             tracing::error!(
                 url,
                 lost,
-                "too many disconnects are pending for a hook; some were dropped and will not be \
-                 reported"
+                "too many reports are pending for a hook; some disconnects, leaves or empty rooms \
+                 will not be reported"
             );
         }
     }

@@ -16,18 +16,22 @@ use tidings_dataplane::{
 };
 
 /// One event in the body of a hook request.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct HookPayload {
     /// Unique event id. Unchanged on retries, so the application can deduplicate.
     pub(crate) id: String,
     /// Sequence number, which increases with each event of a client.
     pub(crate) seq: u64,
     pub(crate) event: String,
-    #[serde(rename = "socket")]
+    /// Empty in a report on a room.
+    #[serde(rename = "socket", skip_serializing_if = "str::is_empty")]
     pub(crate) socket_id: Arc<str>,
     pub(crate) user: Option<Arc<str>>,
     pub(crate) namespace: Arc<str>,
     pub(crate) args: Vec<Box<RawValue>>,
+    /// The room of a report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) room: Option<Arc<str>>,
     /// Rooms that a subscription concerns.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) rooms: Vec<Arc<str>>,
@@ -52,7 +56,7 @@ impl HookPayload {
     pub(super) fn needs_result(&self) -> bool {
         match self.kind() {
             HookEvent::Connect | HookEvent::Subscribe(_) | HookEvent::Snapshot(_) => true,
-            HookEvent::Disconnect | HookEvent::Client(_) => false,
+            HookEvent::Disconnect | HookEvent::Report(..) | HookEvent::Client(_) => false,
         }
     }
 }

@@ -18,11 +18,10 @@ use tidings_storage::Store;
 use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 
 use super::{
-    Hook, HookResult, QueuedEvent,
+    Hook, HookResult, Hooks, QueuedEvent,
     actions::ActionRunner,
     batching::InFlightRequest,
     client::{HookError, MAX_IN_FLIGHT_REQUESTS},
-    disconnects,
     queue::QueueSize,
     response,
     wire::{self, HookPayload},
@@ -70,36 +69,30 @@ impl Drop for CloseQueuesOnDrop<'_> {
     }
 }
 
-/// Restores the persisted connections, then runs the tasks of all hooks.
-pub(super) async fn run(hooks: &[Arc<Hook>], store: &Store, (local, relay): WorkerDeps) {
-    let _close_guard = CloseQueuesOnDrop(hooks);
-    let rows = match store.list_connection_records().await {
-        Ok(rows) => rows,
-        Err(error) => {
-            tracing::error!(%error, "failed to load persisted connections; hooks will miss the disconnects from the \
-                 previous run");
+/// Runs the tasks of all hooks.
+pub(super) async fn run(hooks: &Hooks, store: &Store, (local, relay): WorkerDeps) {
+    let _close_guard = CloseQueuesOnDrop(&hooks.hooks);
+    let rows = store
+        .list_connection_records()
+        .await
+        .unwrap_or_else(|error| {
+            tracing::error!(
+                %error,
+                "failed to load the previous run's sockets and rooms; hooks will miss their ends"
+            );
             Vec::new()
-        }
-    };
-    let changes = disconnects::restore_persisted_connections(hooks, &rows);
-    if !changes.is_empty()
-        && let Err(error) = store.update_connection_records(changes).await
-    {
-        tracing::warn!(%error, "failed to migrate the connection records of removed hooks");
-    }
+        });
     let work = hooks.iter().map(|hook| {
-        let _ = hook.cluster_relay.set(relay.clone());
         let runner = ActionRunner(local.clone());
         async {
             tokio::join!(
                 dispatch_loop(hook, runner),
-                disconnects::persist_connections_loop(hook, store),
-                disconnects::report_disconnects_loop(hook, &local, &relay),
+                hook.run_row_writer(store),
                 log_failure_summary_loop(hook)
             )
         }
     });
-    join_all(work).await;
+    tokio::join!(join_all(work), hooks.run_reporter(&local, &relay, rows));
 }
 
 /// Takes batches from the queue and spawns a request for each.
@@ -166,9 +159,9 @@ fn mark_expired(hook: &Hook, events: &mut [QueuedEvent], now: Instant) {
 async fn send_batch(hook: &Hook, runner: &ActionRunner, mut events: Vec<QueuedEvent>) {
     for persisted in events
         .iter_mut()
-        .filter_map(|event| event.connection_persisted_rx.take())
+        .filter_map(|event| event.rows_written_rx.take())
     {
-        // Send the event even if persisting its connection failed.
+        // Send the event even if storing its row failed.
         let _ = persisted.await;
     }
     let permit = wait_for_turn(hook, &mut events).await;
@@ -349,8 +342,12 @@ async fn apply_event_result(
         Ok(response) => {
             let actions = std::mem::take(&mut response.actions);
             let has_succeeded = runner.run(hook, &payload, sender.as_ref(), actions).await;
-            // A refusal stands, and an error would only make the node repeat a disconnect.
-            let is_final = response.rejection.is_some() || payload.kind() == HookEvent::Disconnect;
+            // A refusal stands, and an error would only make the node repeat a report.
+            let is_report = matches!(
+                payload.kind(),
+                HookEvent::Disconnect | HookEvent::Report(..)
+            );
+            let is_final = response.rejection.is_some() || is_report;
             if !has_succeeded && !is_final {
                 result = Err(HookError::ActionFailed);
             }
@@ -375,9 +372,7 @@ async fn apply_event_result(
 async fn log_failure_summary_loop(hook: &Hook) {
     loop {
         tokio::time::sleep(FAILURE_SUMMARY_INTERVAL).await;
-        hook.metrics.log_failure_summary(
-            hook.name(),
-            hook.connection_tracker.take_dropped_disconnect_count(),
-        );
+        let dropped_count = std::mem::take(&mut hook.ledger.lock().dropped_count);
+        hook.metrics.log_failure_summary(hook.name(), dropped_count);
     }
 }

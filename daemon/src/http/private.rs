@@ -453,6 +453,7 @@ async fn dispatch_operation(
         Operation::DeleteSessions => sessions::delete_user_sessions(api, param(0)).await,
         Operation::LogOutDevice => sessions::log_out_device(api, param(0), param(1)).await,
         Operation::Rooms => inspect::list_rooms(api, query).await,
+        Operation::OccupiedRooms => inspect::list_occupied_rooms(api, param(0), query).await,
         Operation::Room => inspect::list_room_sockets(api, param(0), query).await,
         Operation::Presence => inspect::list_room_users(api, param(0), query).await,
         Operation::History => history::get_room_history(api, param(0), query).await,

@@ -9,6 +9,7 @@ import { connectClient, subscribe } from "../../clients/lib/clients.mjs";
 import { serveJson } from "../../clients/lib/json-server.mjs";
 import { API_KEY, atExit, Node, startCluster, startNode } from "../../clients/lib/node.mjs";
 import { Description } from "../../clients/lib/openapi.mjs";
+import { Backend } from "../../clients/lib/reports.mjs";
 
 const WITH_KEY = { authorization: `Bearer ${API_KEY}` };
 const STATUS_PATHS = ["/api/health/detailed", "/api/v1/overview", "/api/v1/cluster", "/api/v1/cluster/slots"];
@@ -150,6 +151,17 @@ async function callRoutes(node, clientNode) {
 }
 
 check("a single node responds as described", () => callRoutes(single, single));
+
+check("occupied rooms and states are as described", async (defer) => {
+  const node = await startNode(defer, `${(await new Backend().start(defer)).config}
+    channels.chat = { rooms = ["chat"], presence = true, presence_state = true }`);
+  const [call, socket] = [caller(node), await connectClient(node, await node.session("ann"))];
+  await subscribe(socket, "chat");
+  await socket.emitWithAck("presence:set", { room: "chat", state: { status: "away" } });
+  assert.ok((await call(200, "GET /api/v1/rooms/chat/presence")).users[0].connections[0].state);
+  await until("the room is listed", async () => (await send(node, "GET /api/v1/channels/chat/occupied")).body.rooms?.length);
+  await call(404, "GET /api/v1/channels/other/occupied");
+});
 
 check("a cluster responds as described, also about a peer that differs or hangs", async (defer) => {
   const [node, peer] = await startCluster(defer, 3, "");

@@ -286,6 +286,7 @@ export const OPERATOR_ROWS = {
 
 /** The other routes that promise nothing about another node's clients, with the reason why they are not called. */
 export const UNCALLED_ROWS = {
+  occupiedRooms: "its list is only true together with a hook's reports, which tests/models/presence checks through faults",
   flatten: "an operator's route that commands a trader of this node",
   forget: "an operator's route that would change the state under test",
   backup: "an operator's route that copies the whole store",

@@ -8,8 +8,8 @@ import { startCluster, startNode } from "../../clients/lib/node.mjs";
 import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 
 const CONFIG = `[channels]
-recoverable = { rooms = ["recoverable:{id}"], open = true, class = "recoverable", presence = true, client_events = ["card"] }
-live = { rooms = ["live:{id}"], open = true, presence = true, client_events = ["card"] }
+recoverable = { rooms = ["recoverable:{id}"], open = true, class = "recoverable", presence = true, presence_state = true, client_events = ["card"] }
+live = { rooms = ["live:{id}"], open = true, presence = true, presence_state = true, client_events = ["card"] }
 conflated = { rooms = ["conflated:{id}"], open = true, class = "conflated" }`;
 
 /** Opens a stream with the channel's room `a`. Its `events` has the types and data of all events, in order. */
@@ -60,13 +60,14 @@ for (const channel of ["recoverable", "live"]) {
     const stream = await openStream(nodes[0], channel, { more: "&until=card" });
     const witness = await connectClient(nodes[0], await nodes[0].session("eve"));
     const seen = [];
-    witness.onAny((name, { user }) => seen.push(`${name} ${user}`));
+    witness.onAny((name, { user, states }) => seen.push(`${name} ${user ?? states?.at(-1).user}`));
     await subscribe(witness, channel, { id: "a" });
     for (const [index, node] of nodes.entries()) {
       const member = await connectClient(node, await node.session(`user${index}`));
       await subscribe(member, channel, { id: "a" });
+      await member.emitWithAck("presence:set", { room: `${channel}:a`, state: "<script>" });
       await member.emitWithAck("card", { room: `${channel}:a`, data: "<script>" });
-      await until("others get both", () => ["card", "presence:join"].every((name) => seen.includes(`${name} user${index}`)));
+      await until("others get all", () => ["card", "presence:join", "presence:state"].every((name) => seen.includes(`${name} user${index}`)));
     }
     await nodes[1].emit(`${channel}:a`, "<li>", "card");
     await stream.waitFor("tidings:disconnect");

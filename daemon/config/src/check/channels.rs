@@ -153,6 +153,9 @@ fn check_member_features(name: &str, channel: &Channel, problems: &mut ProblemCo
         let value = format!("{:?}", channel.presence_claims);
         reject("presence_claims", value, "needs presence = true");
     }
+    if channel.presence_state && !channel.presence {
+        reject("presence_state", "true".to_owned(), "needs presence = true");
+    }
     if !channel.presence_interval.is_zero() && !channel.presence {
         let value = format!(
             "\"{}\"",

@@ -11,8 +11,50 @@ pub enum HookEvent<'a> {
     Subscribe(&'a str),
     /// A subscriber needs the initial data of this channel.
     Snapshot(&'a str),
+    /// Something has changed in a room of this channel.
+    Report(RoomReport, &'a str),
     /// A client has emitted an event of this name.
     Client(&'a str),
+}
+
+/// A change in a room that a hook can follow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoomReport {
+    /// The room has its first member.
+    Occupied,
+    /// The room has lost its last member.
+    Empty,
+    /// A user has joined.
+    Joined,
+    /// A user has left.
+    Left,
+}
+
+impl RoomReport {
+    pub(crate) const ALL: [Self; 4] = [Self::Occupied, Self::Empty, Self::Joined, Self::Left];
+
+    /// Returns the part of the event's name before the colon.
+    pub(super) fn prefix(self) -> &'static str {
+        match self {
+            Self::Occupied => "room-occupied",
+            Self::Empty => "room-empty",
+            Self::Joined => "user-joined",
+            Self::Left => "user-left",
+        }
+    }
+
+    pub(super) fn opposite(self) -> Self {
+        match self {
+            Self::Occupied => Self::Empty,
+            Self::Empty => Self::Occupied,
+            Self::Joined => Self::Left,
+            Self::Left => Self::Joined,
+        }
+    }
+
+    pub(super) fn needs_presence(self) -> bool {
+        matches!(self, Self::Joined | Self::Left)
+    }
 }
 
 impl<'a> HookEvent<'a> {
@@ -23,6 +65,10 @@ impl<'a> HookEvent<'a> {
             ("disconnect", _) => Self::Disconnect,
             (_, Some(("subscribe", channel))) => Self::Subscribe(channel),
             (_, Some(("snapshot", channel))) => Self::Snapshot(channel),
+            (_, Some((prefix, channel))) => {
+                let report = RoomReport::ALL.into_iter().find(|it| it.prefix() == prefix);
+                report.map_or(Self::Client(name), |it| Self::Report(it, channel))
+            }
             _ => Self::Client(name),
         }
     }
@@ -36,7 +82,7 @@ impl<'a> HookEvent<'a> {
     pub fn may_come_from_client(self) -> bool {
         match self {
             Self::Subscribe(_) | Self::Client(_) => true,
-            Self::Connect | Self::Disconnect | Self::Snapshot(_) => false,
+            Self::Connect | Self::Disconnect | Self::Snapshot(_) | Self::Report(..) => false,
         }
     }
 
@@ -44,7 +90,7 @@ impl<'a> HookEvent<'a> {
     pub(super) fn guarded_channel(self) -> Option<&'a str> {
         match self {
             Self::Subscribe(channel) | Self::Snapshot(channel) => Some(channel),
-            Self::Connect | Self::Disconnect | Self::Client(_) => None,
+            Self::Connect | Self::Disconnect | Self::Report(..) | Self::Client(_) => None,
         }
     }
 
@@ -58,6 +104,9 @@ impl<'a> HookEvent<'a> {
             }
             Self::Snapshot(pattern) => {
                 matches!(event, Self::Snapshot(name) if matches_name(pattern, name))
+            }
+            Self::Report(report, pattern) => {
+                matches!(event, Self::Report(it, name) if it == report && matches_name(pattern, name))
             }
             Self::Client(pattern) => {
                 matches!(event, Self::Client(name) if matches_name(pattern, name))
@@ -73,6 +122,7 @@ impl From<HookEvent<'_>> for String {
             HookEvent::Disconnect => "disconnect".to_owned(),
             HookEvent::Subscribe(channel) => ["subscribe:", channel].concat(),
             HookEvent::Snapshot(channel) => ["snapshot:", channel].concat(),
+            HookEvent::Report(report, channel) => [report.prefix(), ":", channel].concat(),
             HookEvent::Client(name) => name.to_owned(),
         }
     }

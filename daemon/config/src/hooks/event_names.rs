@@ -1,7 +1,7 @@
 //! PURE: finds entries of `hooks.events` that miss what they are meant for. A hook that is never
 //! asked refuses nobody.
 
-use super::{Hook, HookEvent, event::matches_name};
+use super::{Hook, HookEvent, RoomReport, event::matches_name};
 use crate::{
     Config,
     problem::{ProblemCollector, edit_distance},
@@ -16,6 +16,9 @@ pub(crate) fn check_event_names(config: &Config, problems: &mut ProblemCollector
         for event in &hook.events {
             let message = match HookEvent::parse(event) {
                 HookEvent::Client(_) => describe_misspelling(config, event),
+                HookEvent::Report(report, pattern) => {
+                    describe_missed_report(config, hook, report, pattern)
+                }
                 _ => describe_missed_channels(config, hook, event),
             };
             if let Some(message) = message {
@@ -80,6 +83,42 @@ fn find_meant_guard(config: &Config, event: &str) -> Option<String> {
     let differs_in_case = word == kind && rest.starts_with(':');
     (differs_in_case || channels.any(|name| matches_name(pattern, name)))
         .then(|| format!("{kind}:{pattern}"))
+}
+
+/// Describes a report that the hook would not get, or not get the opposite of.
+fn describe_missed_report(
+    config: &Config,
+    hook: &Hook,
+    report: RoomReport,
+    pattern: &str,
+) -> Option<String> {
+    let channels = config.channels.iter();
+    let mut named = channels
+        .filter(|(name, it)| it.namespace == hook.namespace && matches_name(pattern, name))
+        .peekable();
+    if named.peek().is_none() {
+        return Some("names no channel of the hook's namespace".to_owned());
+    }
+    let followed: Vec<_> = named
+        .filter(|(name, it)| hook.follows(report, name, it))
+        .collect();
+    if followed.is_empty() {
+        return Some("needs a channel with presence = true".to_owned());
+    }
+    followed.into_iter().find_map(|(name, channel)| {
+        let first = config
+            .hooks
+            .iter()
+            .find(|it| it.follows(report, name, channel))?;
+        if !std::ptr::eq(first, hook) {
+            return Some(format!(
+                "an earlier hook lists this for channels.{name}, and only one may"
+            ));
+        }
+        let opposite = String::from(HookEvent::Report(report.opposite(), name));
+        (!hook.follows(report.opposite(), name, channel))
+            .then(|| format!("needs {opposite:?} in the same hook"))
+    })
 }
 
 fn describe_missed_channels(config: &Config, hook: &Hook, event: &str) -> Option<String> {

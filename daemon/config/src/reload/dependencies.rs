@@ -11,7 +11,9 @@ pub(super) fn applicable_channel_changes(running: &Config, requested: &Config) -
     let changed = changed_channels(running, requested).into_iter();
     let (mut applicable, mut waiting): (Vec<_>, Vec<_>) = changed.partition(|name| {
         let [old, new] = versions(name);
-        is_channel_change_reloadable(old, new)
+        // The hooks follow the channels that the node has started with.
+        let is_followed = old.xor(new).is_some_and(|it| running.reports_on(name, it));
+        is_channel_change_reloadable(old, new) && !is_followed
     });
     let channels = requested.channels.iter();
     let with_other_guards =

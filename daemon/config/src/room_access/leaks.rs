@@ -149,7 +149,8 @@ impl<'a> ChannelTemplate<'a> {
             let other = pattern.template;
             let (name, channel) = pattern.channel.filter(|(_, it)| it.presence)?;
             let mut claims = channel.presence_claims.iter();
-            let shows_more = claims.any(|it| !own.presence_claims.contains(it));
+            let shows_more = claims.any(|it| !own.presence_claims.contains(it))
+                || channel.presence_state && !own.presence;
             let is_outsider = |sample: &Sample<'_>| {
                 !sample.with_applicant(|it| {
                     self.rules

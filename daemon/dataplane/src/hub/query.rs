@@ -11,6 +11,7 @@ use tidings_storage::{Revocation, Session};
 use tokio::sync::oneshot;
 
 use super::Hub;
+use crate::handler::SocketContext;
 use crate::shard::{
     command::Command,
     state::ShardState,
@@ -23,6 +24,16 @@ impl Hub {
     /// Starts a check of each of these users' logins that the application has confirmed.
     pub async fn recheck_logins(&self, users: Arc<[Arc<str>]>) {
         self.query_shards(move |state| state.recheck_logins(&users))
+            .await;
+    }
+
+    /// Calls `decide` as a handler for each connected socket of a namespace.
+    pub async fn call_for_each_socket(
+        &self,
+        namespace: Arc<str>,
+        decide: impl Fn(&mut SocketContext<'_>) + Clone + Send + Sync + 'static,
+    ) {
+        self.query_shards(move |state| state.call_for_each_socket(&namespace, &decide))
             .await;
     }
 

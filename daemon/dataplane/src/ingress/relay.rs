@@ -79,7 +79,7 @@ use crate::{ingress::pubsub::PubSub, peers::Peers};
 pub use acks::PendingClusterAcks;
 pub use admin_watchers::AdminUiView;
 pub use client_proxy::{ClientProxy, ProxyStats, WebSocketTunnel};
-pub use confirmation::{find_nodes_out_of_contact, may_be_cut_off};
+pub use confirmation::{find_nodes_out_of_contact, may_be_cut_off, may_speak_for_cluster};
 pub use history_deletion::DeletionError;
 pub use node_handle::LocalNodeHandle;
 use proxied_request::ProxiedRequest;
@@ -202,6 +202,11 @@ impl ApplicationCallbacks for ClusterRelay {
     }
 
     fn on_event(&self, change: ClusterEvent) {
+        if matches!(change, ClusterEvent::PeerUp(_) | ClusterEvent::PeerDown(_))
+            && let Some(local) = self.local_node.upgrade()
+        {
+            local.room_index.presence.log_changed.notify_one();
+        }
         match change {
             ClusterEvent::PeerUp(peer) => {
                 let name = peer.name.clone();

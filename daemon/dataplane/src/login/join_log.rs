@@ -7,6 +7,7 @@ use tidings_common::small_map::SmallMap;
 
 use super::{
     grants::{ChannelSetId, ChannelSets, Grantor},
+    member_states::MemberStates,
     past_rooms::{EndedMembership, PastRooms, ReceivedRange},
 };
 use crate::cursor::Cursor;
@@ -40,6 +41,9 @@ pub struct JoinLog {
     losses: Vec<Loss>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     past: Option<Box<PastRooms>>,
+    /// The presence states, each of which ends with its membership.
+    #[serde(default, skip_serializing_if = "MemberStates::is_empty")]
+    pub states: MemberStates,
     /// The time of the last leave that `past` lacks because the socket cannot recover, or 0.
     #[serde(skip)]
     unlisted_leave_ms: u64,
@@ -103,6 +107,7 @@ impl JoinLog {
             channel_sets: self.channel_sets.clone(),
             losses: self.losses.clone(),
             past: self.past.clone(),
+            states: self.states.clone(),
             ..*self
         };
         let rows = self.joins.iter().map(|(room, join)| {
@@ -172,6 +177,7 @@ impl JoinLog {
         grantor: &Grantor,
         is_assigned: bool,
     ) {
+        self.states.remove(room);
         let channels = self.channel_sets.add(None, grantor);
         self.joins.insert(
             room.clone(),
@@ -236,7 +242,10 @@ impl JoinLog {
         else {
             return false;
         };
+        // The socket stays present, and so does its state.
+        let states = std::mem::take(&mut self.states);
         self.record_leave(room, removed_ms, None);
+        self.states = states;
         self.joins.insert(
             room.into(),
             Join {
@@ -300,6 +309,7 @@ impl JoinLog {
     /// Forgets a room that no recovery needs to know of.
     pub(crate) fn forget_join(&mut self, room: &str) {
         self.joins.remove(room);
+        self.states.remove(room);
     }
 
     /// Records the leave of a socket that cannot recover.

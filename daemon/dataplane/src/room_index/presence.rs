@@ -1,41 +1,63 @@
-//! Presence: which users are in each presence-enabled room, across the cluster.
+//! Presence: the users, states, watched rooms and sockets of the whole cluster.
 //!
-//! Shards report local joins and leaves. The relay syncs them with peers and emits the resulting
-//! events to room members. Each node notifies its clients from its own view, in which a user's joins
-//! and leaves alternate, so clients see matching pairs even if other nodes fail.
+//! Each node publishes its own entries, and the relay syncs them with peers. Each node notifies its
+//! clients from its own view, in which a user's joins and leaves alternate, so clients see matching
+//! pairs even if other nodes fail. Hooks follow the changes of the same entries.
 //!
 //! | module | contents |
 //! |---|---|
+//! | `entry` | PURE: the kinds of entries |
+//! | `log` | PURE: this node's entries, and their change log for peers |
+//! | `replicas` | PURE: the peers' entries |
 //! | `batches` | PURE: the changes of rooms whose events are batched |
-//! | `local_users` | PURE: this node's users, and their change log for peers |
+//! | `states` | PURE: the states of all nodes' sockets |
 //! | `view` | PURE: the users of all nodes, and the events for room members |
 
 mod batches;
-mod local_users;
+mod entry;
+mod log;
+mod replicas;
+mod states;
 mod view;
 
 use std::{
     cmp::Ordering,
     hash::{Hash, Hasher},
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
-use local_users::LocalUsers;
-pub(crate) use local_users::{PeerSyncProgress, PresenceChangePage};
+pub use entry::{
+    EntryChange, EntryStatus, PresenceEntry, ReporterEntry, SocketEntry, SocketPhase, StateEntry,
+};
+use log::EntryLog;
+pub(crate) use log::{EntryEdit, PeerSyncProgress, PresenceChangePage};
 use parking_lot::{Mutex, MutexGuard};
+use replicas::Replicas;
 use serde::{Deserialize, Serialize};
-use tidings_common::claims::Claims;
+use tidings_common::{claims::Claims, random};
 use tokio::sync::Notify;
 pub(crate) use view::PresenceEvent;
 use view::{BatchInterval, PresenceView};
 
+/// Time for which an absence goes unreported, so that a reload or a recovery causes no event.
+/// Together with the time to detect a dead node, it stays below 10 s.
+pub const LEAVE_GRACE_PERIOD: Duration = Duration::from_secs(3);
+
+type NamespacedRoom = (Arc<str>, Arc<str>);
+
+/// Selects the changes that are followed.
+type EntryFilter = Box<dyn Fn(&EntryChange) -> bool + Send>;
+
 /// A user in a room. Comparisons ignore the claims.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct UserInRoom {
-    pub(crate) namespace: Arc<str>,
-    pub(crate) room: Arc<str>,
-    pub(crate) user: Arc<str>,
+pub struct UserInRoom {
+    /// The room's namespace.
+    pub namespace: Arc<str>,
+    /// The room's name.
+    pub room: Arc<str>,
+    /// The user's id.
+    pub user: Arc<str>,
     /// What the room's members are told about the user.
     #[serde(default, skip_serializing_if = "Claims::is_absent")]
     pub(crate) claims: Claims,
@@ -74,50 +96,84 @@ impl PartialOrd for UserInRoom {
 }
 
 /// Presence state of a node.
-#[derive(Debug, Default)]
-pub(crate) struct Presence {
+pub struct Presence {
     state: Mutex<PresenceState>,
+    /// Identifies this run of the node.
+    pub boot_id: u64,
     /// Notified when there may be events for room members.
     pub(crate) cluster_view_changed: Notify,
     /// Notified when there may be changes for peers.
-    pub(crate) local_users_changed: Notify,
+    pub(crate) log_changed: Notify,
+    /// Notified when [`Presence::take_changes`] has something to return.
+    pub followed_entries_changed: Notify,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct PresenceState {
-    local_users: LocalUsers,
+    log: EntryLog,
+    replicas: Replicas,
     cluster_view: PresenceView,
+    is_followed: Option<EntryFilter>,
+    /// The changes that the follower has yet to take, which it does every few seconds at most.
+    followed_changes: Vec<EntryChange>,
+}
+
+impl Default for Presence {
+    fn default() -> Self {
+        Self {
+            state: Mutex::default(),
+            boot_id: u64::from_ne_bytes(random::bytes()),
+            cluster_view_changed: Notify::new(),
+            log_changed: Notify::new(),
+            followed_entries_changed: Notify::new(),
+        }
+    }
+}
+
+impl std::fmt::Debug for Presence {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Presence").finish_non_exhaustive()
+    }
 }
 
 impl Presence {
+    /// Starts to collect the selected changes, at all nodes. Must precede the first.
+    pub fn follow(&self, is_followed: impl Fn(&EntryChange) -> bool + Send + 'static) {
+        self.state().is_followed = Some(Box::new(is_followed));
+    }
+
+    /// Returns the collected changes, in order.
+    pub fn take_changes(&self) -> Vec<EntryChange> {
+        std::mem::take(&mut self.state().followed_changes)
+    }
+
+    /// Adds or replaces an entry of this node.
+    pub fn publish(&self, entry: PresenceEntry) {
+        self.edit(entry, EntryEdit::Set);
+    }
+
+    /// Removes a published entry. Peers get its last value.
+    pub fn withdraw(&self, entry: PresenceEntry) {
+        self.edit(entry, EntryEdit::Remove);
+    }
+
+    pub(crate) fn edit(&self, entry: PresenceEntry, edit: EntryEdit) {
+        self.apply_edit(&mut self.state(), entry, edit);
+    }
+
     /// Records that one of a user's sockets joined a room. Queues the user list for `recipient`.
     pub(crate) fn on_socket_joined(&self, room_user: UserInRoom, recipient: Option<&Arc<str>>) {
         let mut state = self.state();
-        if state.local_users.add_socket(&room_user) {
-            state.cluster_view.add_user(&room_user);
-            self.local_users_changed.notify_one();
-        }
+        let entry = PresenceEntry::User(room_user.clone());
+        self.apply_edit(&mut state, entry, EntryEdit::Add);
         if let Some(socket) = recipient {
             state.cluster_view.queue_user_list(&room_user, socket);
+            self.cluster_view_changed.notify_one();
         }
-        drop(state);
-        self.cluster_view_changed.notify_one();
-    }
-
-    /// Records that one of a user's sockets left a room.
-    pub(crate) fn on_socket_left(&self, room_user: &UserInRoom) {
-        let mut state = self.state();
-        if !state.local_users.remove_socket(room_user) {
-            return;
-        }
-        state.cluster_view.remove_user(room_user, Instant::now());
-        drop(state);
-        self.local_users_changed.notify_one();
-        self.cluster_view_changed.notify_one();
     }
 
     /// Queues a room's user list for a member that has none yet, or may have discarded it.
-    pub(crate) fn resend_user_list(&self, room_user: &UserInRoom, socket: &Arc<str>) {
+    pub(crate) fn queue_user_list(&self, room_user: &UserInRoom, socket: &Arc<str>) {
         self.state().cluster_view.queue_user_list(room_user, socket);
         self.cluster_view_changed.notify_one();
     }
@@ -136,42 +192,82 @@ impl Presence {
         &self,
         progress: PeerSyncProgress,
     ) -> (PresenceChangePage, PeerSyncProgress) {
-        self.state().local_users.next_changes_page(progress)
+        self.state().log.next_changes_page(progress)
     }
 
-    /// Prunes the leaves up to sequence `number`, which all peers have acknowledged.
-    pub(crate) fn prune_acked_departures(&self, number: u64) {
-        self.state().local_users.prune_acked_departures(number);
+    /// Records that all peers have acknowledged the changes up to `seq`.
+    pub(crate) fn on_replicated(&self, seq: u64) {
+        self.state().log.on_replicated(seq);
     }
 
-    /// Applies a page from a peer. Returns the sequence number up to which that peer's users are
-    /// now known.
+    /// Returns the sequence number of this node's last change.
+    pub(crate) fn last_seq(&self) -> u64 {
+        self.state().log.last_seq
+    }
+
+    /// Returns whether all peers have this node's changes up to `seq`.
+    pub(crate) fn is_replicated(&self, seq: u64) -> bool {
+        self.state().log.replicated_seq >= seq
+    }
+
+    /// Returns the sequence number up to which the entries of a peer's run are known.
+    pub(crate) fn applied_seq(&self, peer: &str, boot_id: u64) -> u64 {
+        self.state().replicas.applied_seq(peer, boot_id)
+    }
+
+    /// Applies a page from a peer, and returns the new `applied_seq`.
     pub(crate) fn apply_peer_changes(
         &self,
-        node: &str,
-        boot: u64,
+        peer: &str,
+        boot_id: u64,
         page: PresenceChangePage,
     ) -> u64 {
-        let known = self
-            .state()
-            .cluster_view
-            .apply_peer_changes(node, boot, page, Instant::now());
-        self.cluster_view_changed.notify_one();
-        known
+        let mut state = self.state();
+        for change in state.replicas.apply_page(&peer.into(), boot_id, page) {
+            self.dispatch(&mut state, change);
+        }
+        state.replicas.applied_seq(peer, boot_id)
     }
 
-    /// Removes the users of all peers other than `nodes`.
-    pub(crate) fn retain_peers(&self, nodes: &[Arc<str>]) {
-        self.state()
-            .cluster_view
-            .retain_peers(nodes, Instant::now());
-        self.cluster_view_changed.notify_one();
+    /// Removes the entries of all peers other than `peers`.
+    pub(crate) fn retain_peers(&self, peers: &[Arc<str>]) {
+        let mut state = self.state();
+        for change in state.replicas.remove_peers(|it| !peers.contains(it)) {
+            self.dispatch(&mut state, change);
+        }
     }
 
-    /// Returns the estimated memory of all nodes' users.
+    /// Returns the estimated memory of all nodes' entries.
     pub(crate) fn memory_bytes(&self) -> usize {
         let state = self.state();
-        state.local_users.memory_bytes() + state.cluster_view.memory_bytes()
+        state.log.memory_bytes() + state.replicas.memory_bytes() + state.cluster_view.memory_bytes()
+    }
+
+    fn apply_edit(&self, state: &mut PresenceState, entry: PresenceEntry, edit: EntryEdit) {
+        let status = match state.log.edit(&entry, edit) {
+            Some(true) => EntryStatus::Published,
+            Some(false) => EntryStatus::Withdrawn,
+            None => return,
+        };
+        self.log_changed.notify_one();
+        let change = EntryChange {
+            peer: None,
+            entry,
+            status,
+        };
+        self.dispatch(state, change);
+    }
+
+    /// Passes a change on to the view and to the follower.
+    fn dispatch(&self, state: &mut PresenceState, change: EntryChange) {
+        if state.cluster_view.apply(&change, Instant::now()) {
+            self.cluster_view_changed.notify_one();
+        }
+        let is_followed = state.is_followed.as_ref();
+        if is_followed.is_some_and(|it| it(&change)) {
+            state.followed_changes.push(change);
+            self.followed_entries_changed.notify_one();
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, PresenceState> {
@@ -181,10 +277,7 @@ impl Presence {
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        collections::{BTreeMap, BTreeSet},
-        time::Duration,
-    };
+    use std::collections::{BTreeMap, BTreeSet};
 
     use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest};
 
@@ -204,7 +297,7 @@ mod tests {
         for _ in 0..1000 {
             let (page, before) = from.next_changes_page_for_peer(*progress);
             let upto = page.up_to_seq;
-            let is_last = page.changes.is_empty();
+            let is_last = page.is_empty();
             *progress = before;
             progress.acked_seq = to.apply_peer_changes("other", 1, page);
             if is_last && progress.acked_seq == upto {
@@ -242,6 +335,7 @@ mod tests {
                             prop_assert!(changes.joined.into_keys().all(|user| known.insert(user)));
                             prop_assert!(is_complete && known.len() == user_count);
                         }
+                        PresenceEvent::States { .. } => prop_assert!(false, "no state was set"),
                         PresenceEvent::CurrentUsers { users, recipients, room, .. } => {
                             let users: BTreeSet<_> = users.into_iter().collect();
                             if recipients == [room] {
@@ -259,14 +353,14 @@ mod tests {
                 let count = counts.entry(who.clone()).or_default();
                 match op {
                     0 => { here.on_socket_joined(who, Some(&socket)); count.0 += 1; }
-                    1 if count.0 > 0 => { here.on_socket_left(&who); count.0 -= 1; }
+                    1 if count.0 > 0 => { here.withdraw(PresenceEntry::User(who)); count.0 -= 1; }
                     2 => { there.on_socket_joined(who, Some(&socket)); count.1 += 1; }
-                    3 if count.1 > 0 => { there.on_socket_left(&who); count.1 -= 1; }
+                    3 if count.1 > 0 => { there.withdraw(PresenceEntry::User(who)); count.1 -= 1; }
                     4 => sync_all_presence_changes(&there, &here, &mut acked),
                     5 if user < 40 => { here.retain_peers(&[]); now += Duration::from_secs(1); }
                     // Simulate a lost response.
                     5 if user < 80 => { here.apply_peer_changes("other", 1, there.next_changes_page_for_peer(acked).0); }
-                    5 if user < 120 => there.prune_acked_departures(acked.acked_seq),
+                    5 if user < 120 => there.on_replicated(acked.acked_seq),
                     _ => now += Duration::from_millis(u64::from(user) * 20),
                 }
                 listen(now)?;
@@ -283,6 +377,36 @@ mod tests {
                 false => prop_assert_eq!(known_count, there.len()),
             }
         }
+    }
+
+    #[test]
+    fn large_batched_room_gets_states_only_in_its_list_after_it_shrinks() {
+        let (presence, start) = (Presence::default(), Instant::now());
+        let events_at = |now| {
+            let next = || presence.next_event(now, &|_, _| Some(Duration::from_secs(1)));
+            Vec::from_iter(std::iter::from_fn(|| next().ok()))
+        };
+        (0..6).for_each(|user| presence.on_socket_joined(user_in_room(user), None));
+        let entry = Arc::new(StateEntry {
+            room: ("/".into(), "r".into()),
+            socket: "s".into(),
+            user: "u0".into(),
+            state: Some(crate::login::MemberState {
+                json: "1".into(),
+                set_at_us: 1,
+            }),
+        });
+        presence.publish(PresenceEntry::State(entry.clone()));
+        assert!(matches!(
+            events_at(start)[..],
+            [PresenceEvent::Update { .. }]
+        ));
+
+        presence.withdraw(PresenceEntry::User(user_in_room(5)));
+        let events = events_at(Instant::now() + LEAVE_GRACE_PERIOD);
+        assert!(
+            matches!(&events[..], [PresenceEvent::CurrentUsers { states, .. }] if *states == [entry])
+        );
     }
 
     #[test]

@@ -2,10 +2,12 @@
 //! them sends output, so none can close a connection.
 
 mod member;
+mod presence;
 
 use std::sync::Arc;
 
 pub(super) use member::Member;
+use presence::PresenceExit;
 
 use super::{
     admin::AdminReporter,
@@ -18,8 +20,7 @@ use super::{
 };
 use crate::{
     event::{BROADCAST_ROOM, NamespaceId, RoomClass},
-    login::{Grantor, Login},
-    room_index::UserInRoom,
+    login::Grantor,
 };
 
 /// The parts of a shard that change with the memberships of its existing sockets.
@@ -61,13 +62,16 @@ impl Memberships<'_> {
         let is_member = self
             .rooms
             .has_member(self.sockets[index].namespace, room, index);
-        let was_present = is_member.then(|| self.presence_of(index, room)).flatten();
+        let was_present = is_member && self.is_granted(index, room);
         let recovery = self.sockets.recovery_state_mut(key);
         let change = match recovery.is_some_and(|it| it.cancel_room_leave(room)) {
             _ if !is_member => self.add(index, room).then_some(JoinChange::Added)?,
             true => JoinChange::LeaveCancelled,
             false => JoinChange::Granted,
         };
+        if change == JoinChange::LeaveCancelled {
+            self.set_presence_state(index, room, None);
+        }
         let (socket, plane) = (&mut self.sockets[index], self.data_plane);
         if !socket.log_join(
             &self.rooms.shared_name(socket.namespace, room),
@@ -84,30 +88,22 @@ impl Memberships<'_> {
             buffer.on_room_granted(room);
         }
         match was_present {
-            None => self.enter_presence(index, room),
-            Some(_) if change == JoinChange::Granted => {}
-            Some(user) if *grantor == Grantor::Pending => {
-                plane.room_index.presence.on_socket_left(&user)
+            false => self.enter_presence(index, room),
+            true if change == JoinChange::Granted => {}
+            true if *grantor == Grantor::Pending => {
+                self.exit_presence(index, room, PresenceExit::Leave)
             }
-            Some(_) => self.resend_presence_list(index, room),
+            true => self.resend_presence_list(index, room),
         }
         Some(change)
-    }
-
-    /// Sends a member the list of a room's users again.
-    pub(super) fn resend_presence_list(&self, index: SocketIndex, room: &Arc<str>) {
-        if let Some(user) = self.presence_of(index, room) {
-            self.data_plane
-                .room_index
-                .presence
-                .resend_user_list(&user, &self.sockets[index].id);
-        }
     }
 
     /// Removes a closing socket from all its rooms.
     pub(super) fn leave_all(&mut self, index: SocketIndex) {
         for room in self.rooms.rooms_of_socket(index) {
-            self.exit_presence(index, room);
+            if self.is_granted(index, room) {
+                self.exit_presence(index, room, PresenceExit::Close);
+            }
         }
         for (namespace, room) in self.rooms.leave_all(index) {
             self.on_room_emptied(namespace, &room);
@@ -167,7 +163,9 @@ impl Memberships<'_> {
             LeaveOutcome::Removed => {}
             LeaveOutcome::RemovedLastMember => self.on_room_emptied(namespace, room),
         }
-        self.exit_presence(index, &Arc::from(room));
+        if self.is_granted(index, room) {
+            self.exit_presence(index, &Arc::from(room), PresenceExit::Leave);
+        }
         self.sockets[index].on_room_left(room);
         self.admin_reporter
             .report_room_left(&self.sockets[index], room);
@@ -252,37 +250,5 @@ impl Memberships<'_> {
             .remove_shard_from_room(namespace, room, self.shard, withdraw);
         self.delivery
             .remove_conflated_room(namespace, room, self.timers);
-    }
-
-    /// Returns a member's key in a room's presence, unless it has none there.
-    fn presence_of(&self, index: SocketIndex, room: &Arc<str>) -> Option<UserInRoom> {
-        let (user, _) =
-            self.sockets
-                .presence_entry(index, room, &*self.data_plane.client_handler)?;
-        (!self.sockets[index].join_log.is_pending(room)).then_some(user)
-    }
-
-    fn enter_presence(&self, index: SocketIndex, room: &Arc<str>) {
-        let Some(mut user) = self.presence_of(index, room) else {
-            return;
-        };
-        let (socket, plane) = (&self.sockets[index], self.data_plane);
-        if let Some(claims) = socket.login.as_deref().and_then(Login::claims) {
-            user.claims =
-                plane
-                    .client_handler
-                    .presence_claims(&socket.namespace_name, room, claims);
-        }
-        // A connecting linked socket can miss events and change its id. It gets its lists from
-        // `activate_socket`.
-        let can_receive = socket.is_connected() || socket.linked_server_state.is_none();
-        let recipient = can_receive.then_some(&socket.id);
-        plane.room_index.presence.on_socket_joined(user, recipient);
-    }
-
-    fn exit_presence(&self, index: SocketIndex, room: &Arc<str>) {
-        if let Some(user) = self.presence_of(index, room) {
-            self.data_plane.room_index.presence.on_socket_left(&user);
-        }
     }
 }

@@ -66,7 +66,15 @@ impl SocketQueries<'_> {
         let users = || found.iter().filter_map(user_of);
         let page = query.select(users());
         let is_on_page = |key: &SocketKey| user_of(key).is_some_and(|user| page.contains(user));
-        let sockets = self.describe_sockets(found.iter().copied().filter(is_on_page));
+        let describe = |key: SocketKey| {
+            let mut socket = self.describe_sockets([key].into_iter()).pop()?;
+            let states = &self.sockets[key.index].join_log.states;
+            let state = query.target.rooms.first().and_then(|it| states.get(it));
+            socket.state = state.map(|it| it.json.clone());
+            Some(socket)
+        };
+        let listed = found.iter().copied().filter(is_on_page);
+        let sockets = listed.filter_map(describe).collect();
         query.build_part(users(), page, sockets)
     }
 
@@ -182,7 +190,7 @@ impl SocketQueries<'_> {
 
     /// Returns the matching sockets whose CONNECT was answered. The others are not yet visible to
     /// operators.
-    fn find_connected_sockets(&self, target: &SocketSelector) -> Vec<SocketKey> {
+    pub(super) fn find_connected_sockets(&self, target: &SocketSelector) -> Vec<SocketKey> {
         let mut found = self.find_sockets(target, |_, _| true);
         found.retain(|key| self.sockets[key.index].is_connected());
         found

@@ -55,6 +55,9 @@ pub struct SocketInfo {
     pub auth: Option<Box<serde_json::value::RawValue>>,
     /// The connection's handshake.
     pub handshake: Arc<Handshake>,
+    /// In a page of a room's users: the JSON of the socket's presence state there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<Arc<str>>,
 }
 
 impl SocketInfo {

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use hyper::StatusCode;
 use serde::Serialize;
+use serde_json::value::RawValue;
 use tidings_dataplane::{
     ids::is_socket_id,
     shard::target::{SocketInfo, SocketSelector, UserPageQuery},
@@ -18,6 +19,13 @@ use super::{
     query::{Pagination, Query},
     response::JsonResponse,
 };
+use crate::hooks::ListRoomsError;
+
+#[derive(Serialize)]
+struct OccupiedRoomsPage {
+    rooms: Vec<Arc<str>>,
+    next: Option<String>,
+}
 
 #[derive(Serialize)]
 struct RoomsPage {
@@ -54,6 +62,8 @@ struct ConnectionBody {
     node: String,
     transport: Transport,
     since: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<Box<RawValue>>,
 }
 
 #[derive(Serialize)]
@@ -117,6 +127,26 @@ pub(super) async fn list_rooms(api: &PrivateApi, query: &Query) -> ApiResult {
     ))
 }
 
+/// Lists the rooms of a channel that its hook was last told are occupied.
+pub(super) async fn list_occupied_rooms(
+    api: &PrivateApi,
+    channel: &str,
+    query: &Query,
+) -> ApiResult {
+    let (page, node) = (query.parse_pagination()?, &api.node);
+    let after = page.after_cursor.clone().unwrap_or_default();
+    // One extra room shows whether there is another page.
+    let rooms =
+        node.webhooks
+            .list_occupied_rooms((node, &node.relay), channel, after, page.limit + 1);
+    let rooms = rooms.await.map_err(|error| match error {
+        ListRoomsError::NotReported => ApiError::not_found(error.to_string()),
+        ListRoomsError::Unavailable => ApiError::unavailable(error.to_string()),
+    })?;
+    let (rooms, next) = page.paginate(rooms.into_iter(), |it| it);
+    Ok(JsonResponse::ok(&OccupiedRoomsPage { rooms, next }))
+}
+
 /// Lists the sockets in a room.
 pub(super) async fn list_room_sockets(api: &PrivateApi, room: &str, query: &Query) -> ApiResult {
     let page = query.parse_pagination()?;
@@ -155,6 +185,7 @@ pub(super) async fn list_room_users(api: &PrivateApi, room: &str, query: &Query)
                 node: socket.node,
                 transport,
                 since: (socket.since_ms > 0).then(|| format_rfc3339(socket.since_ms)),
+                state: socket.state.and_then(|it| serde_json::from_str(&it).ok()),
             });
         }
     }

@@ -29,6 +29,7 @@ pub(super) enum Operation {
     DeleteSessions,
     LogOutDevice,
     Rooms,
+    OccupiedRooms,
     Room,
     Presence,
     History,

@@ -139,6 +139,17 @@ pub fn may_be_cut_off(local: &LocalNode) -> bool {
     local.peers.cluster().is_some() && !log.has_quorum() && needs_quorum(log.stats().cluster_size)
 }
 
+/// Returns whether the live nodes can be taken for the whole cluster.
+pub async fn may_speak_for_cluster(local: &LocalNode) -> bool {
+    let Some(cluster) = local.peers.cluster() else {
+        return true;
+    };
+    let size = local.recovery_service.event_log().stats().cluster_size;
+    !local.peers.is_joining_cluster()
+        && (!needs_quorum(size) || find_nodes_out_of_contact(local).await.is_empty())
+        && !cluster.has_just_resumed()
+}
+
 /// One of two nodes never has a quorum, and must go on when the other fails.
 fn needs_quorum(cluster_size: u64) -> bool {
     cluster_size >= MIN_VOTERS_TO_AWAIT_QUORUM as u64

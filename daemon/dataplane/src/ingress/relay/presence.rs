@@ -1,4 +1,4 @@
-//! Presence across nodes: syncs this node's users to each peer. `events` notifies local clients.
+//! Presence across nodes: syncs this node's entries to each peer. `events` notifies local clients.
 
 mod events;
 
@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use tidings_common::random;
+use serde::{Deserialize, Serialize};
 
 use super::{
     ClusterRelay,
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Interval at which a peer is checked even without changes, because it may have considered this
-/// node dead and dropped its users.
+/// node dead and dropped its entries.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Delay that batches changes into one page.
@@ -30,7 +30,54 @@ const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// Timeout for a peer to acknowledge a page.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Time for which the changes between two nodes may be on their way, in `catch_up_on_presence`.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The end of a node's change log.
+#[derive(Serialize, Deserialize)]
+pub(super) struct LogPosition {
+    node: String,
+    boot: u64,
+    seq: u64,
+}
+
+impl LogPosition {
+    pub(super) fn of(local: &LocalNode) -> Self {
+        let presence = &local.room_index.presence;
+        Self {
+            node: local.node_name().to_owned(),
+            boot: presence.boot_id,
+            seq: presence.last_seq(),
+        }
+    }
+}
+
 impl ClusterRelay {
+    /// Waits until this node and each live peer have the changes that the other has made so far.
+    /// Returns `false` if that takes too long.
+    pub async fn catch_up_on_presence(&self, local: &LocalNode) -> bool {
+        let Some(cluster) = self.cluster() else {
+            return true;
+        };
+        let presence = &local.room_index.presence;
+        let own_seq = presence.last_seq();
+        let mut peers = cluster.live_peer_names();
+        peers.retain(|it| !cluster.runs_previous_version(it));
+        let request = PeerRequest::GetPresencePosition;
+        let (positions, unresponsive) =
+            request_peers::<LogPosition>(cluster, &peers, &request, REQUEST_TIMEOUT).await;
+        let is_applied = |it: &LogPosition| presence.applied_seq(&it.node, it.boot) >= it.seq;
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        while unresponsive.is_empty() && Instant::now() < deadline {
+            if presence.is_replicated(own_seq) && positions.iter().all(is_applied) {
+                return true;
+            }
+            tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
+        }
+        false
+    }
+
     /// Syncs presence to peers and notifies clients for as long as the node runs.
     pub async fn run_presence_sync(&self, local: Arc<LocalNode>) {
         tokio::join!(
@@ -42,13 +89,12 @@ impl ClusterRelay {
     /// Sends this node's changes to each peer, independently of the others.
     async fn sync_presence_to_peers(&self, local: &LocalNode) {
         let presence = &local.room_index.presence;
-        let boot = u64::from_ne_bytes(random::bytes());
         let mut peers: HashMap<Arc<str>, PeerPresenceSync> = HashMap::new();
         let mut responses = FuturesUnordered::new();
         loop {
             // All are cancel-safe.
             tokio::select! {
-                () = presence.local_users_changed.notified() => tokio::time::sleep(BATCH_DELAY).await,
+                () = presence.log_changed.notified() => tokio::time::sleep(BATCH_DELAY).await,
                 () = tokio::time::sleep(RESYNC_INTERVAL) => {}
                 Some((peer, response)) = responses.next() => {
                     if let Some(sync) = peers.get_mut(&peer) {
@@ -57,7 +103,7 @@ impl ClusterRelay {
                 }
             }
             let Some(cluster) = self.cluster() else {
-                presence.prune_acked_departures(u64::MAX);
+                presence.on_replicated(u64::MAX);
                 continue;
             };
             let live = cluster.live_peer_names();
@@ -70,7 +116,7 @@ impl ClusterRelay {
                 };
                 let request = PeerRequest::PresenceChanges {
                     node: local.node_name().to_owned(),
-                    boot,
+                    boot: presence.boot_id,
                     page,
                 };
                 responses.push(async move {
@@ -82,7 +128,7 @@ impl ClusterRelay {
             }
             // A peer that joins later gets a full sync.
             let by_all = peers.values().map(|sync| sync.progress.acked_seq).min();
-            presence.prune_acked_departures(by_all.unwrap_or(u64::MAX));
+            presence.on_replicated(by_all.unwrap_or(u64::MAX));
         }
     }
 }
@@ -109,8 +155,8 @@ impl PeerPresenceSync {
             return None;
         }
         let (page, progress) = presence.next_changes_page_for_peer(self.progress);
-        let is_new = !page.changes.is_empty() || page.after_seq != self.progress.acked_seq;
-        // Even an empty page tells the peer to drop the users from before a restart.
+        let is_new = !page.is_empty() || page.after_seq != self.progress.acked_seq;
+        // Even an empty page tells the peer to drop the entries from before a restart.
         let is_confirmed = self.next_resync_at.is_some() && !self.is_stalled;
         if !is_new && (is_quiet || page.up_to_seq == 0 && is_confirmed) {
             return None;
@@ -128,5 +174,17 @@ impl PeerPresenceSync {
         self.is_stalled = !has_moved;
         self.next_resync_at = Some(Instant::now() + RESYNC_INTERVAL);
         self.progress.acked_seq = known.unwrap_or(self.progress.acked_seq);
+    }
+}
+
+#[cfg(test)]
+mod golden {
+    use tidings_test_support::golden::GoldenSamples;
+
+    use super::*;
+
+    #[test]
+    fn wire_format_is_unchanged() {
+        GoldenSamples::load("cluster", "presence-position").assert_round_trip::<LogPosition>();
     }
 }

@@ -20,6 +20,7 @@ use super::{
         page::PeerLatestValue,
     },
     node_summary::{NodeSummary, apply_summary, build_summary},
+    presence::LogPosition,
     previous_version::ActionRequest,
     rebalance::RebalanceRequest,
     replication::SyncRequest,
@@ -115,6 +116,8 @@ pub(super) enum PeerRequest {
         boot: u64,
         page: PresenceChangePage,
     },
+    /// Returns the end of the peer's log of presence changes.
+    GetPresencePosition,
     /// Returns the acknowledgements of a forwarded emit.
     #[serde(rename = "Collect")]
     CollectAcks {
@@ -270,6 +273,7 @@ impl ClusterRelay {
                     .presence
                     .apply_peer_changes(&node, boot, page),
             ),
+            PeerRequest::GetPresencePosition => encode_json(&LogPosition::of(&local)),
             PeerRequest::CollectAcks {
                 from,
                 collection_id,

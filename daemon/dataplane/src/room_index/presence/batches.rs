@@ -11,7 +11,7 @@ use std::{
 
 use tidings_common::claims::Claims;
 
-use super::view::NamespacedRoom;
+use super::{NamespacedRoom, StateEntry};
 
 /// The net changes of one room since its last batch. No user is in both `joined` and `left`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,6 +26,8 @@ pub(super) struct Batch {
     pub(super) changes: PresenceChanges,
     /// The sockets that wait for the list of users.
     pub(super) new_sockets: Vec<Arc<str>>,
+    /// The newest change of each socket's state.
+    pub(super) states: BTreeMap<Arc<str>, Arc<StateEntry>>,
     interval: Duration,
 }
 
@@ -71,12 +73,19 @@ impl Batches {
         })
     }
 
+    pub(super) fn get(&self, room: &NamespacedRoom) -> Option<&Batch> {
+        self.by_room.get(room)
+    }
+
     /// Removes a batch that is due, and starts its room's interval.
     pub(super) fn pop_due(&mut self, now: Instant) -> Option<(NamespacedRoom, Batch)> {
         while self.next_due_time()? <= now {
             let (_, room) = self.due_times.pop_first()?;
             let batch = self.by_room.remove(&room)?;
-            if !batch.changes.is_empty() || !batch.new_sockets.is_empty() {
+            if !batch.changes.is_empty()
+                || !batch.new_sockets.is_empty()
+                || !batch.states.is_empty()
+            {
                 self.open(room.clone(), batch.interval, now + batch.interval);
                 return Some((room, batch));
             }

@@ -3,7 +3,7 @@
 //! Leaves are debounced, so that a page reload or a draining node causes no events.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -11,13 +11,17 @@ use std::{
 use tidings_common::claims::Claims;
 
 use super::{
-    PresenceChangePage, UserInRoom,
+    EntryChange, EntryStatus, LEAVE_GRACE_PERIOD, NamespacedRoom, PresenceEntry, StateEntry,
+    UserInRoom,
     batches::{Batch, Batches, PresenceChanges},
+    states::States,
 };
 
-/// Delay before a leave is announced. Together with the time to detect a dead node, it stays below
-/// 10 s.
-const LEAVE_GRACE_PERIOD: Duration = Duration::from_secs(3);
+/// Minimum time between two events with a room's states, unless the room has its own interval.
+const STATE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Maximum number of states listed for a joining socket.
+const MAX_LISTED_STATES: usize = 2000;
 
 /// Maximum number of users listed by name for a joining socket.
 const MAX_LISTED_USERS: usize = 1000;
@@ -28,8 +32,6 @@ const MAX_BATCHED_USERS: usize = if cfg!(test) { 5 } else { 500 };
 
 /// Typical memory of a user in a room, apart from the claims.
 const USER_BYTES: usize = 170;
-/// Typical memory of one peer's report of that user, including the names.
-const PEER_USER_BYTES: usize = 150;
 
 /// Returns the interval of a namespace's room, if its events are batched.
 pub(crate) type BatchInterval<'a> = &'a dyn Fn(&str, &str) -> Option<Duration>;
@@ -59,10 +61,14 @@ pub(crate) enum PresenceEvent {
         users: Vec<Arc<str>>,
         /// The claims of those of `users` who have any.
         claims: Vec<(Arc<str>, Claims)>,
+        states: Vec<Arc<StateEntry>>,
+    },
+    /// States have changed or ended.
+    States {
+        room: NamespacedRoom,
+        states: Vec<Arc<StateEntry>>,
     },
 }
-
-pub(super) type NamespacedRoom = (Arc<str>, Arc<str>);
 
 /// A queued event. User lists are built only when dequeued, so that they reflect all earlier
 /// events.
@@ -76,8 +82,6 @@ enum PendingEvent {
 
 #[derive(Debug, Default)]
 pub(super) struct PresenceView {
-    /// The users that each peer has reported.
-    users_by_peer: HashMap<Arc<str>, PeerUsers>,
     /// Number of nodes on which each user is present.
     node_count_by_user: HashMap<UserInRoom, usize>,
     /// The users whose join has been announced to clients, by room.
@@ -92,13 +96,10 @@ pub(super) struct PresenceView {
     batches: Batches,
     /// The `presence:here` to return next, after the update of the same batch.
     list_after_update: Option<PresenceEvent>,
-}
-
-#[derive(Debug, Default)]
-struct PeerUsers {
-    boot_id: u64,
-    applied_seq: u64,
-    users: HashSet<UserInRoom>,
+    states: States,
+    /// The changes that have yet to enter `state_batches`.
+    changed_states: VecDeque<Arc<StateEntry>>,
+    state_batches: Batches,
 }
 
 impl PendingEvent {
@@ -115,12 +116,25 @@ impl PendingEvent {
 impl PresenceView {
     pub(super) fn memory_bytes(&self) -> usize {
         let user_count = self.node_count_by_user.len() + self.leave_announcement_queue.len();
-        let peer_user_count: usize = self.users_by_peer.values().map(|it| it.users.len()).sum();
-        user_count * USER_BYTES + peer_user_count * PEER_USER_BYTES + self.claim_bytes
+        user_count * USER_BYTES + self.claim_bytes + self.states.memory_bytes
+    }
+
+    /// Applies a change at any node. Returns whether it concerns room members.
+    pub(super) fn apply(&mut self, change: &EntryChange, now: Instant) -> bool {
+        match (&change.entry, change.status) {
+            (PresenceEntry::User(user), EntryStatus::Published) => self.add_user(user),
+            (PresenceEntry::User(user), _) => self.remove_user(user, now),
+            (PresenceEntry::State(entry), status) => {
+                let changed = self.states.apply(&change.peer, entry, status, now);
+                self.changed_states.extend(changed);
+            }
+            _ => return false,
+        }
+        true
     }
 
     /// Counts a user as present on one more node.
-    pub(super) fn add_user(&mut self, room_user: &UserInRoom) {
+    fn add_user(&mut self, room_user: &UserInRoom) {
         let node_counts = self
             .node_count_by_user
             .entry(room_user.clone())
@@ -142,7 +156,7 @@ impl PresenceView {
 
     /// Counts a user as present on one node fewer. When no node is left, starts the delay before
     /// the user's leave is announced.
-    pub(super) fn remove_user(&mut self, room_user: &UserInRoom, now: Instant) {
+    fn remove_user(&mut self, room_user: &UserInRoom, now: Instant) {
         let Some(node_counts) = self.node_count_by_user.get_mut(room_user) else {
             return;
         };
@@ -198,11 +212,52 @@ impl PresenceView {
         if let Some((room, batch)) = self.batches.pop_due(now) {
             return Ok(self.announce_batch(room, batch));
         }
-        let next_leave = self.leave_announcement_queue.first().map(|(at, _)| *at);
-        Err(next_leave
-            .into_iter()
-            .chain(self.batches.next_due_time())
-            .min())
+        if let Some(event) = self.next_states_event(now, batch_interval) {
+            return Ok(event);
+        }
+        let due_times = [
+            self.leave_announcement_queue.first().map(|(at, _)| *at),
+            self.batches.next_due_time(),
+            self.states.next_expiry(),
+            self.state_batches.next_due_time(),
+        ];
+        Err(due_times.into_iter().flatten().min())
+    }
+
+    fn next_states_event(
+        &mut self,
+        now: Instant,
+        batch_interval: BatchInterval<'_>,
+    ) -> Option<PresenceEvent> {
+        while let Some(entry) = self
+            .changed_states
+            .pop_front()
+            .or_else(|| self.states.pop_expired(now))
+        {
+            let room = entry.room.clone();
+            let interval = batch_interval(&room.0, &room.1).unwrap_or(STATE_INTERVAL);
+            let batch = self.state_batches.open(room, interval, now);
+            batch.states.insert(entry.socket.clone(), entry);
+        }
+        while let Some((room, batch)) = self.state_batches.pop_due(now) {
+            // The members of a larger room get a whole list when it shrinks.
+            if batch_interval(&room.0, &room.1).is_none()
+                || self.count_at_last_batch(&room) <= MAX_BATCHED_USERS
+            {
+                let states = batch.states.into_values().collect();
+                return Some(PresenceEvent::States { room, states });
+            }
+        }
+        None
+    }
+
+    /// Returns the number of users that the members of a batched room were last told.
+    fn count_at_last_batch(&self, room: &NamespacedRoom) -> usize {
+        let count = self.announced_users_by_room.get(room);
+        let count = count.map_or(0, BTreeMap::len);
+        self.batches.get(room).map_or(count, |batch| {
+            count + batch.changes.left.len() - batch.changes.joined.len()
+        })
     }
 
     fn pop_due_leave(&mut self, now: Instant) -> Option<PendingEvent> {
@@ -278,7 +333,12 @@ impl PresenceView {
         let users = self.announced_users_by_room.get(&room);
         let listed = users.into_iter().flatten().take(limit);
         let with_claims = listed.clone().filter(|(_, claims)| !claims.is_absent());
+        let first_unlisted = users.filter(|it| it.len() > limit);
+        let first_unlisted = first_unlisted.and_then(|it| it.keys().nth(limit));
+        let states = self.states.in_room(&room);
+        let states = states.filter(|it| first_unlisted.is_none_or(|user| it.user < *user));
         PresenceEvent::CurrentUsers {
+            states: states.take(MAX_LISTED_STATES).cloned().collect(),
             recipients,
             user_count: users.map_or(0, BTreeMap::len),
             users: listed.map(|(user, _)| user.clone()).collect(),
@@ -287,59 +347,6 @@ impl PresenceView {
                 .collect(),
             namespace: room.0,
             room: room.1,
-        }
-    }
-
-    /// Applies a page from a peer. Returns the sequence number up to which that peer's users are
-    /// now known.
-    pub(super) fn apply_peer_changes(
-        &mut self,
-        node: &str,
-        boot: u64,
-        page: PresenceChangePage,
-        now: Instant,
-    ) -> u64 {
-        let theirs = self.users_by_peer.get(node);
-        let known = theirs
-            .filter(|it| it.boot_id == boot)
-            .map_or(0, |it| it.applied_seq);
-        if page.after_seq != 0 && page.after_seq != known {
-            return known;
-        }
-        let mut theirs = self.users_by_peer.remove(node).unwrap_or_default();
-        if page.after_seq == 0 || theirs.boot_id != boot {
-            // Full sync: users who are still present are added back by the pages that follow.
-            let before = std::mem::take(&mut theirs.users);
-            before
-                .iter()
-                .for_each(|room_user| self.remove_user(room_user, now));
-        }
-        for (room_user, is_present) in page.changes {
-            match is_present {
-                true if theirs.users.insert(room_user.clone()) => self.add_user(&room_user),
-                false if theirs.users.remove(&room_user) => self.remove_user(&room_user, now),
-                _ => {}
-            }
-        }
-        theirs.boot_id = boot;
-        theirs.applied_seq = page.up_to_seq;
-        self.users_by_peer.insert(node.into(), theirs);
-        page.up_to_seq
-    }
-
-    /// Removes the users of all peers other than `nodes`.
-    pub(super) fn retain_peers(&mut self, node_counts: &[Arc<str>], now: Instant) {
-        let gone = self
-            .users_by_peer
-            .keys()
-            .filter(|node| !node_counts.contains(node));
-        let gone: Vec<_> = gone.cloned().collect();
-        for node in gone {
-            let theirs = self.users_by_peer.remove(&node).unwrap_or_default();
-            theirs
-                .users
-                .iter()
-                .for_each(|room_user| self.remove_user(room_user, now));
         }
     }
 }

@@ -92,6 +92,7 @@ impl SocketTable {
             connection: connection.sid().clone(),
             auth: socket.auth_payload.clone(),
             handshake: connection.handshake().clone(),
+            state: None,
         })
     }
 

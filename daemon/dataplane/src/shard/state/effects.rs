@@ -22,6 +22,7 @@ use crate::{
         keys::{SocketIndex, SocketKey},
         membership::JoinChange,
         rooms::BarrierAction,
+        target::SocketSelector,
     },
     transport::outbox::DropPolicy,
 };
@@ -55,6 +56,23 @@ impl ShardState {
         decide: impl FnOnce(&mut SocketContext<'_>),
     ) {
         self.call_handler_from(index, decide, EffectOrigin::Immediate);
+    }
+
+    /// Calls `decide` as a handler for each connected socket of a namespace.
+    pub(crate) fn call_for_each_socket(
+        &mut self,
+        namespace: &str,
+        decide: &dyn Fn(&mut SocketContext<'_>),
+    ) {
+        let target = SocketSelector {
+            namespace: Some(namespace.to_owned()),
+            ..SocketSelector::all()
+        };
+        for key in self.queries().find_connected_sockets(&target) {
+            if self.sockets.contains(key) {
+                self.call_handler(key.index, decide);
+            }
+        }
     }
 
     fn call_handler_from(
@@ -149,6 +167,11 @@ impl ShardState {
                             &self.connections,
                         );
                     }
+                }
+                Effect::SetPresenceState(room, json) => {
+                    rooms_changed |= self
+                        .memberships()
+                        .set_presence_state(key.index, &room, json);
                 }
                 Effect::EvictFromRooms(rooms, reason) => {
                     must_wait = true;

@@ -13,7 +13,7 @@ use tidings_common::claims::Claims;
 use crate::{
     event::{Emit, EmitRequest, Event},
     hub::LocalNode,
-    room_index::{PresenceEvent, UserInRoom},
+    room_index::{PresenceEvent, StateEntry, UserInRoom},
 };
 
 /// The argument of `presence:join` and `presence:leave`.
@@ -33,6 +33,24 @@ struct UserList<'a> {
     users: &'a [Arc<str>],
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     claims: ClaimsByUser<'a>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    states: Vec<SocketState<'a>>,
+}
+
+/// The argument of `presence:state`.
+#[derive(Serialize)]
+struct StateChanges<'a> {
+    room: &'a str,
+    states: Vec<SocketState<'a>>,
+}
+
+#[derive(Serialize)]
+struct SocketState<'a> {
+    user: &'a str,
+    socket: &'a str,
+    state: Option<&'a RawValue>,
+    #[serde(rename = "at", skip_serializing_if = "Option::is_none")]
+    set_at_ms: Option<f64>,
 }
 
 /// The argument of `presence:update`.
@@ -103,15 +121,35 @@ fn to_emit_request(event: PresenceEvent) -> EmitRequest {
             user_count,
             users,
             claims,
+            states,
         } => {
             let list = UserList {
                 room,
                 count: *user_count,
                 users,
                 claims: claims_by_user(claims.iter().map(|(user, it)| (user, it))),
+                states: states.iter().map(|it| describe_state(it)).collect(),
             };
             local_emit(namespace, recipients, "presence:here", &list)
         }
+        PresenceEvent::States {
+            room: (namespace, room),
+            states,
+        } => {
+            let states = states.iter().map(|it| describe_state(it)).collect();
+            let (rooms, changes) = (std::slice::from_ref(room), StateChanges { room, states });
+            local_emit(namespace, rooms, "presence:state", &changes)
+        }
+    }
+}
+
+fn describe_state(entry: &StateEntry) -> SocketState<'_> {
+    let state = entry.state.as_ref();
+    SocketState {
+        user: &entry.user,
+        socket: &entry.socket,
+        state: state.and_then(|it| serde_json::from_str(&it.json).ok()),
+        set_at_ms: state.map(|it| it.set_at_us as f64 / 1000.0),
     }
 }
 

@@ -97,10 +97,12 @@ impl ShardState {
         let mut text = Frame::from_text_parts(&["4", &packet.text]);
         match envelope.kind {
             PacketKind::Connect => {
+                let old_id = self.sockets[index].id.clone();
                 if self
                     .sockets
                     .apply_server_connect_reply(socket, envelope.raw_payload)
                 {
+                    self.memberships().move_presence_states(index, &old_id);
                     self.write_recovery_record(socket);
                 }
                 return self.sockets.approve(socket);

@@ -1,0 +1,167 @@
+use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
+use tidings_dataplane::room_index::{EntryChange, EntryStatus, PresenceEntry, SocketPhase};
+
+use super::*;
+
+fn ledger(role: Role) -> Ledger {
+    let mut ledger = Ledger::new("http://hook", "/");
+    ledger.set_role(role);
+    ledger
+}
+
+fn room(name: &str) -> Fact {
+    Fact::Room(name.into(), None)
+}
+
+/// Begins the due reports that need not wait.
+fn begin_due(ledger: &mut Ledger, now: Instant) -> Vec<Question> {
+    let mut due = ledger.take_due(now);
+    due.retain(|question| {
+        let may_begin = ledger.is_unchanged(&question.fact()) && !ledger.must_wait(question);
+        if may_begin {
+            ledger.begin(question, now);
+        }
+        may_begin
+    });
+    due
+}
+
+/// Reports all that is due, successfully.
+fn report_due(ledger: &mut Ledger, now: Instant) -> Vec<(Fact, bool)> {
+    let due = begin_due(ledger, now);
+    due.iter()
+        .for_each(|it| ledger.finish(&it.fact(), true, now));
+    due.iter().map(|it| (it.fact(), it.is_present())).collect()
+}
+
+fn socket_change(peer: &str, seq: u64, status: EntryStatus) -> EntryChange {
+    let entry = SocketEntry {
+        namespace: "/".into(),
+        hook: 0,
+        id: "s".into(),
+        user: Some("ann".into()),
+        seq,
+        phase: SocketPhase::Connected,
+    };
+    EntryChange {
+        peer: Some(peer.into()),
+        entry: PresenceEntry::Socket(Arc::new(entry)),
+        status,
+    }
+}
+
+proptest! {
+    /// Users come and go in one room, while reports succeed, fail, or arrive and seem to fail.
+    #[test]
+    fn hook_ends_up_with_the_truth_and_gets_reports_in_order(
+        steps in proptest::collection::vec((0u8..7, any::<u8>()), 0..120))
+    {
+        let (mut ledger, mut now) = (ledger(Role::Reporter), Instant::now());
+        let (mut users, mut believed) = (BTreeSet::new(), BTreeSet::new());
+        let (mut in_flight, mut rows) = (Vec::<Question>::new(), BTreeSet::new());
+        let quiet = [(3, 255), (2, 0), (4, 0), (4, 0), (4, 0), (4, 0), (4, 0)].repeat(12);
+        for (step, number) in steps.into_iter().chain(quiet) {
+            match step {
+                0 | 1 => {
+                    let user = Fact::Room("r".into(), Some((number % 4).to_string().into()));
+                    let is_added = !users.remove(&user);
+                    if users.is_empty() {
+                        ledger.count_node(&room("r"), is_added, now);
+                    }
+                    ledger.count_node(&user, is_added, now);
+                    users.extend(is_added.then_some(user));
+                }
+                2 => in_flight.extend(begin_due(&mut ledger, now)),
+                3 => now += Duration::from_millis(u64::from(number) * 40),
+                4 | 5 if !in_flight.is_empty() => {
+                    let report = in_flight.remove(usize::from(number) % in_flight.len());
+                    let fact = report.fact();
+                    if step == 4 || number < 128 {
+                        if report.is_present() && fact != room("r") && !believed.contains(&fact) {
+                            prop_assert!(believed.contains(&room("r")), "joined an empty room");
+                        }
+                        believed.remove(&fact);
+                        believed.extend(report.is_present().then(|| fact.clone()));
+                    }
+                    ledger.finish(&fact, step == 4, now);
+                }
+                6 if number < 32 => ledger.doubt_rooms(now),
+                _ => {}
+            }
+            for (key, value) in ledger.rows.changes.drain(..) {
+                rows.remove(&key);
+                rows.extend(value.map(|_| key));
+            }
+            prop_assert!(rows.len() >= believed.len(), "a crash would lose an end");
+        }
+        let occupied = (!users.is_empty()).then(|| room("r"));
+        users.extend(occupied);
+        prop_assert_eq!(&believed, &users);
+        prop_assert_eq!((ledger.records.len(), rows.len()), (users.len(), users.len()));
+        prop_assert_eq!((ledger.busy_count, ledger.unsettled_count), (0, 0));
+    }
+}
+
+#[test]
+fn return_within_the_grace_period_is_not_reported() {
+    let (mut ledger, now) = (ledger(Role::Reporter), Instant::now());
+    ledger.count_node(&room("r"), true, now);
+    assert_eq!(report_due(&mut ledger, now), [(room("r"), true)]);
+    ledger.count_node(&room("r"), false, now);
+    let later = now + LEAVE_GRACE_PERIOD / 2;
+    assert_eq!(report_due(&mut ledger, later), []);
+    assert_eq!(ledger.occupied_rooms("").unwrap().count(), 1);
+    ledger.count_node(&room("r"), true, later);
+    assert_eq!(report_due(&mut ledger, later + LEAVE_GRACE_PERIOD), []);
+}
+
+#[test]
+fn reporter_takes_on_what_only_a_peer_knows() {
+    let (mut ledger, now) = (ledger(Role::Reporter), Instant::now());
+    let question = Question::Room {
+        room: "r".into(),
+        user: None,
+        is_present: false,
+    };
+    assert!(!ledger.answer(&question, false, now));
+    let later = now + LEAVE_GRACE_PERIOD;
+    assert_eq!(report_due(&mut ledger, later), [(room("r"), false)]);
+    assert!(ledger.answer(&question, false, later));
+    ledger.doubt_rooms(later);
+    assert!(!ledger.answer(&question, false, later));
+}
+
+#[test]
+fn only_the_latest_connection_of_a_socket_ends_it() {
+    let (mut ledger, now) = (ledger(Role::Reporter), Instant::now());
+    ledger.apply_peer_socket(socket_change("a", 1, EntryStatus::Published), now);
+    ledger.apply_peer_socket(socket_change("b", 2, EntryStatus::Published), now);
+    ledger.apply_peer_socket(socket_change("a", 1, EntryStatus::Lost), now);
+    let now = now + LEAVE_GRACE_PERIOD;
+    assert_eq!(report_due(&mut ledger, now), []);
+    assert_eq!(ledger.user_status(Some("ann"), now), UserStatus::Connected);
+
+    ledger.apply_peer_socket(socket_change("b", 2, EntryStatus::Lost), now);
+    assert_eq!(ledger.user_status(Some("ann"), now), UserStatus::Leaving);
+    let now = now + LEAVE_GRACE_PERIOD;
+    assert_eq!(
+        report_due(&mut ledger, now),
+        [(Fact::Socket("s".into()), false)]
+    );
+    assert_eq!(ledger.user_status(Some("ann"), now), UserStatus::Absent);
+
+    ledger.take_due(now + SETTLED_ABSENCE_TTL);
+    assert!(ledger.records.is_empty() && ledger.sockets_by_user.is_empty());
+}
+
+#[test]
+fn ends_are_dropped_beyond_the_limit_only_while_reports_stall() {
+    for (role, dropped_count) in [(Role::Follower, 0), (Role::Waiting, 5)] {
+        let (mut ledger, now) = (ledger(role), Instant::now());
+        for number in 0..MAX_STALLED_RECORDS + 5 {
+            ledger.count_node(&room(&number.to_string()), true, now);
+            ledger.count_node(&room(&number.to_string()), false, now);
+        }
+        assert_eq!(ledger.dropped_count, dropped_count);
+    }
+}

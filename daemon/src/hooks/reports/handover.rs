@@ -1,0 +1,117 @@
+//! Passes a draining node's duties to a peer, since the node may never restart.
+//!
+//! The peers have seen the same changes. They lack only what this node has restored from its store,
+//! or has failed to report.
+
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+use tidings_dataplane::{
+    hub::LocalNode,
+    ingress::relay::ClusterRelay,
+    room_index::{PresenceEntry, ReporterEntry},
+};
+use tidings_storage::Store;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::queries::{Inquiry, send_inquiry};
+use crate::hooks::{Hooks, ledger::Ledger};
+
+const MAX_QUESTIONS_PER_REQUEST: usize = 1000;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Time in which peers ask about the last reports, so that they need not repeat them.
+const LINGER_TIME: Duration = Duration::from_millis(400);
+
+impl Hooks {
+    /// Call once the clients have left. A node without peers leaves its duties to its next run.
+    pub(crate) async fn hand_over_reports(
+        &self,
+        (local, relay): (&LocalNode, &ClusterRelay),
+        store: &Store,
+        deadline: Instant,
+    ) {
+        if self.reports.routes.is_empty() {
+            return;
+        }
+        let is_handed_over = timeout_at(deadline, self.hand_over(local, relay)).await == Ok(true);
+        self.reports.is_leaving.store(true, Relaxed);
+        for hook in self.iter() {
+            if is_handed_over {
+                hook.update_ledger(Ledger::delete_rows);
+            }
+            // A node that stops must not wait for a failed disk.
+            let _ = timeout_at(
+                deadline.max(Instant::now() + LINGER_TIME),
+                hook.write_rows(store),
+            )
+            .await;
+            let reports = hook.ledger.lock().unsettled_count();
+            if reports > 0 && !is_handed_over && relay.cluster().is_some() {
+                tracing::warn!(
+                    hook = hook.name(),
+                    reports,
+                    "neither the hook nor another node took some disconnects or reports on rooms; \
+                     they are sent when this node starts again with its data"
+                );
+            }
+        }
+    }
+
+    /// Returns whether a peer has taken over.
+    async fn hand_over(&self, local: &LocalNode, relay: &ClusterRelay) -> bool {
+        let (reports, name) = (&self.reports, local.node_name());
+        let count =
+            |of: fn(&Ledger) -> usize| self.iter().map(|it| of(&it.ledger.lock())).sum::<usize>();
+        // If no peer has such hooks, this node reports what becomes due meanwhile.
+        while !reports.election.lock().has_candidate_other_than(name) {
+            if count(Ledger::unsettled_count) == 0 || relay.peers.live_peer_names().is_empty() {
+                return false;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        reports.is_leaving.store(true, Relaxed);
+        sleep(LINGER_TIME).await;
+        while count(Ledger::busy_count) > 0 {
+            sleep(POLL_INTERVAL).await;
+        }
+        let was_reporter = reports
+            .election
+            .lock()
+            .reporter()
+            .is_some_and(|it| **it == *name);
+        let offer = ReporterEntry { rank: 0, run: 0 };
+        reports.presence().withdraw(PresenceEntry::Reporter(offer));
+        loop {
+            let is_caught_up = relay.catch_up_on_presence(local).await;
+            let successor = reports.election.lock().reporter().cloned();
+            let Some(successor) = successor else {
+                return false;
+            };
+            if is_caught_up
+                && *successor != *name
+                && self.transfer(relay, &successor, was_reporter).await
+            {
+                return true;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn transfer(&self, relay: &ClusterRelay, successor: &str, was_reporter: bool) -> bool {
+        for hook in self.iter() {
+            let questions = hook.ledger.lock().list_for_handover();
+            for page in questions.chunks(MAX_QUESTIONS_PER_REQUEST) {
+                let inquiry = Inquiry::Questions {
+                    namespace: hook.settings().namespace.clone(),
+                    questions: page.to_vec(),
+                    is_handover: was_reporter,
+                };
+                if send_inquiry(relay, successor, &inquiry).await.is_none() {
+                    return false;
+                }
+            }
+        }
+        true
+    }
+}
