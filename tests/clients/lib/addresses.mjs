@@ -9,7 +9,7 @@ const LISTEN_TIMEOUT_MS = 30_000;
 let hostCount = 0;
 
 /** Returns a loopback address that nothing else uses, so that a server keeps its ports across a restart. */
-export const newHost = () => `127.${1 + ((process.pid >> 8) % 250)}.${process.pid & 255}.${(hostCount += 1)}`;
+export const newHost = () => `127.${1 + ((process.pid >> 8) % 250)}.${process.pid & 255}.${1 + (hostCount++ % 254)}`;
 
 export function untilListening(host, port) {
   const connects = (socket) => once(socket, "connect").then(() => socket.destroy(), () => false);
