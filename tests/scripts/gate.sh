@@ -104,5 +104,6 @@ run_faults() {
     step 'tests in namespaces' tests/isolate "${behaviour_tests[@]}" --test-threads "$threads" "${namespace_filters[@]}"
     step 'scenarios in namespaces' run_scripts "$threads" $(list_scenarios -long -alone +namespaces)
     step 'heavy scenarios in namespaces' run_scripts 1 $(list_scenarios -long +alone +namespaces)
+    step 'presence test' model presence
     step 'chaos test' model chaos --seeds 5 --seconds 40 --short
 }
