@@ -30,6 +30,7 @@ client.subscribe<BoardEvents>("board", params, { onEvent: (name) => name === "de
 client.subscribe<BoardEvents>("board", params, { onEvent: (name) => name === "added" });
 client.subscribe("board", params, { onEvent: (name: "added", card: Card) => name + card.title });
 export const title: string | undefined = usePresence<Card>(client, "board", params).members[0].claims?.title;
+export const isAway: boolean | undefined = usePresence(client, "board", params, { isAway: true }).members[0].state?.isAway;
 export const chunks: ReadableStream<Card> = client.readStream<Card>("answer", params);
 export const code: string = new StreamError("stopped", "").code;
 client.subscribe("board", params, {

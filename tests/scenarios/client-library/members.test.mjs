@@ -6,14 +6,16 @@ import { atExit, startNode } from "../../clients/lib/node.mjs";
 import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 import { apiOf, openClient, TIMEOUT_MS } from "../streams/support.mjs";
 
-const node = await startNode(atExit, `[channels.chat]
+const CONFIG = `[channels.chat]
 rooms = ["chat:{id}"]
 open = true
 class = "recoverable"
 presence = true
+presence_state = true
 presence_claims = ["name"]
 client_events = ["typing"]
-${JWT_CONFIG}`);
+${JWT_CONFIG}`;
+const node = await startNode(atExit, CONFIG);
 const api = apiOf(node);
 
 async function becomes(probe, expected) {
@@ -40,6 +42,56 @@ check("onPresence lists the members, and nobody after a removal, which a refresh
   await becomes(() => [ann.chat.status, ann.presence, bob.presence], ["removed", { members: [], count: 0 }, { members: [both.members[1]], count: 1 }]);
   await ann.client.refresh();
   await becomes(() => [ann.chat.status, ann.presence, bob.presence], ["live", both, both]);
+});
+
+const statesOf = (page) => Object.fromEntries(page.presence?.members.map(({ user, state }) => [user, state]) ?? []);
+
+check("a member has the newest state of its tabs, until that tab clears it or unsubscribes", async (defer) => {
+  const [first, second] = [await join(openClient(defer, node, "hal"), "tabs"), await join(openClient(defer, node, "hal"), "tabs")];
+  first.chat.setPresence({ tab: 1 });
+  await becomes(() => statesOf(second), { hal: { tab: 1 } });
+  const newcomer = await join(openClient(defer, node, "ivy"), "tabs");
+  const shows = (hal) => becomes(() => statesOf(newcomer), { hal, ivy: undefined });
+  await shows({ tab: 1 });
+  second.chat.setPresence("x".repeat(2000));
+  await becomes(() => second.errors, ["invalid_params"]);
+  second.chat.setPresence(false);
+  await shows(false);
+  second.chat.setPresence(null);
+  await shows({ tab: 1 });
+  // This keeps the socket in the room.
+  await join(first.client, "tabs");
+  first.chat();
+  await shows(undefined);
+  assert.deepEqual([newcomer.presence.count, first.errors, second.errors], [2, [], ["invalid_params"]]);
+});
+
+check("a state is set once subscribed, and again after a reconnect and a removal", async (defer) => {
+  const [watcher, client] = [await join(openClient(defer, node, "jo"), "again"), openClient(defer, node, "kim")];
+  const chat = client.subscribe("chat", { id: "again" });
+  const stored = async () => (await api.presence("chat:again")).users.find((it) => it.userId === "kim")?.connections.find((it) => it.id === client.socket.id)?.state;
+  const isStored = (state) => until(`the node has ${state}`, async () => (await stored()) === state, TIMEOUT_MS);
+  chat.setPresence("early");
+  await isStored("early");
+  client.socket.disconnect().connect();
+  await isStored("early");
+  client.socket.io.engine.close();
+  chat.setPresence("offline");
+  await isStored("offline");
+  await api.leave("chat:again", { users: ["kim"] });
+  await becomes(() => chat.status, "removed");
+  await client.refresh();
+  await isStored("offline");
+  await becomes(() => statesOf(watcher), { jo: undefined, kim: "offline" });
+});
+
+check("the last of many states arrives despite the rate limit", async (defer) => {
+  const limited = await startNode(defer, CONFIG, { env: { TIDINGS_LIMITS__CLIENT_EVENTS_PER_MINUTE_PER_USER: "60" } });
+  const page = await join(openClient(defer, limited, "lou"), "many");
+  for (let count = 0; count < 30; count++) page.chat.send("typing");
+  for (let state = 1; state <= 100; state++) page.chat.setPresence(await Promise.resolve(state));
+  await becomes(() => statesOf(page), { lou: 100 });
+  assert.ok(page.errors.includes("rate_limited"));
 });
 
 check("send reaches the room, drops what is sent offline, and refusals reach onError", async (defer) => {

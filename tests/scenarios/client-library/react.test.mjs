@@ -25,9 +25,9 @@ const CHAT = `
     useSubscription(client, "chat", id && { id }, { last: 5, after, onEvent, onReset: () => setText("") });
     return <p>{text}</p>;
   }
-  function Members({ channel }) {
-    const { members, count, status } = usePresence(client, channel, {});
-    return <p>{status} {count} {members.map(({ user, claims }) => user + (claims?.mood ?? "")).join(" ")}</p>;
+  function Members({ channel, state }) {
+    const { members, count, status } = usePresence(client, channel, {}, state);
+    return <p>{status} {count} {members.map(({ user, claims, state }) => user + (claims?.mood ?? "") + (state ?? "")).join(" ")}</p>;
   }
   function Loaded({ id }) {
     const [text, setText] = useState("");
@@ -37,7 +37,7 @@ const CHAT = `
   }
   globalThis.showLoaded = (id) => root.render(<StrictMode><Loaded id={id} /></StrictMode>);
   const root = createRoot(document.getElementById("root"));
-  globalThis.showMembers = (channels) => root.render(<StrictMode>{channels.map((it, key) => <Members key={key} channel={it} />)}</StrictMode>);
+  globalThis.showMembers = (channels, state) => root.render(<StrictMode>{channels.map((it, key) => <Members key={key} channel={it} state={state} />)}</StrictMode>);
   globalThis.show = (ids, after) => root.render(<StrictMode>{ids.map((id, key) => <Chat key={key} id={id} after={after} />)}</StrictMode>);`;
 
 const site = await startSite();
@@ -45,7 +45,7 @@ const node = await startNode(atExit, `http.origins = ["${site.url}"]\n${JWT_CONF
 const chatNode = await startNode(
   atExit,
   `http.origins = ["${site.url}"]\nchannels.chat = { rooms = ["chat:{id}"], open = true, class = "recoverable", history = true }
-channels.lobby = { rooms = ["lobby"], presence = true, presence_claims = ["mood"] }
+channels.lobby = { rooms = ["lobby"], presence = true, presence_state = true, presence_claims = ["mood"] }
 channels.hall = { rooms = ["hall"], presence = true, presence_claims = ["mood"], presence_interval = "200ms" }
 ${JWT_CONFIG}`,
 );
@@ -152,6 +152,10 @@ try {
   await waitForText("p", String(Array(3).fill("live 2 ann bob!")));
   bob.close();
   await waitForText("p", String(Array(3).fill("live 1 ann")));
+  for (const state of ["?", "…", undefined]) {
+    await page.evaluate((it) => globalThis.showMembers(["lobby"], it), state);
+    await waitForText("p", `live 1 ann${state ?? ""}`);
+  }
   assert.deepEqual(errors, []);
 } finally {
   await closeBrowser();

@@ -52,7 +52,12 @@ async function chat({ open }) {
     return (await ann.textContent("#typing")).includes("bob is typing");
   }, TIMEOUT_MS);
   await send(bob, "I'll bring scones.");
+  // A headless tab is never hidden.
+  const setHidden = (value) => Object.defineProperty(document, "hidden", { value, configurable: true }).dispatchEvent(new Event("visibilitychange"));
+  await bob.evaluate(setHidden, true);
+  await waitForTexts(ann, "#online", "ann, bob (away)");
   await ann.reload();
+  await waitForTexts(ann, "#online", "ann, bob (away)");
   for (const page of [ann, bob]) {
     await waitForTexts(page, "li b, li p", "ann", "Tea at <b>four</b>?", "bob", "I'll bring scones.");
   }
@@ -60,6 +65,9 @@ async function chat({ open }) {
   await send(bob, " ");
   await waitForTexts(bob, "[role=alert]", "A message has 1 to 500 characters.");
   await chatThroughKilledNode([ann, bob], send);
+  await waitForTexts(ann, "#online", "ann, bob (away)");
+  await bob.evaluate(setHidden, false);
+  await waitForTexts(ann, "#online", "ann, bob");
   await bob.close();
   await chatOverLossyLink(ann, send);
   await waitForTexts(ann, "#online", "ann");

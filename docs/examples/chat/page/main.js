@@ -1,4 +1,4 @@
-// Shows the last 50 messages and all new ones, who is online, and who is typing.
+// Shows the last 50 messages and all new ones, who is online or away, and who is typing.
 import { $, client, element, post, timestamp, user } from "../../lib/page/common.js";
 import { send } from "./send.js";
 
@@ -12,9 +12,12 @@ const chat = client.subscribe("chat", { id: "tea" }, {
     if (name === "message") showMessage(data);
     if (name === "typing") showTyping(data.user);
   },
-  onPresence: ({ members }) => ($("#online").textContent = members.map(({ user }) => user).join(", ")),
+  onPresence: ({ members }) => ($("#online").textContent = members.map(describeMember).join(", ")),
   onReset: () => $("#messages").replaceChildren(),
 });
+
+document.onvisibilitychange = reportVisibility;
+reportVisibility();
 
 $("#kill").onclick = () => post("/kill");
 $("input").placeholder = `Write as ${user}`;
@@ -33,6 +36,15 @@ function showMessage({ author, text, sentAt }) {
   const item = element("li", element("b", author), element("p", text), timestamp(sentAt));
   item.classList.toggle("highlighted", author === user);
   $("#messages").append(item);
+}
+
+function reportVisibility() {
+  chat.setPresence({ status: document.hidden ? "away" : "active" });
+}
+
+/** @param {import("@tidings/client").Member} member @returns {string} */
+function describeMember({ user, state }) {
+  return state?.status === "away" ? `${user} (away)` : user;
 }
 
 /** @param {string} author */
