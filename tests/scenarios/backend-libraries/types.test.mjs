@@ -43,7 +43,7 @@ function assertMatch(methods) {
   // In a request, null counts as absent.
   const inputLines = (input) => shapeOf(input, "input").filter((line) => !line.endsWith("null"));
   const lines = ({ input, output }) => [...new Set([...inputLines(input), ...shapeOf(output, "output")])].sort();
-  assert.equal(Object.keys(methods).length, 14);
+  assert.equal(Object.keys(methods).length, 15);
   for (const [method, types] of Object.entries(methods)) {
     const expected = lines(describedTypes(method)).filter((line) => !(CONFIRMED.test(method) && line.includes("unreachable")));
     assert.deepEqual({ [method]: lines(types) }, { [method]: expected });

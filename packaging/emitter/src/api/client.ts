@@ -37,6 +37,8 @@ import type {
   LoggedOut,
   Members,
   NewSession,
+  OccupiedRooms,
+  OccupiedRoomsQuery,
   PageQuery,
   Presence,
   Session,
@@ -164,6 +166,12 @@ export class Api<Events = AnyEvents> {
   async presence(room: string, query: PageQuery = {}): Promise<Presence> {
     const path = encodePath`/rooms/${room}/presence` + encodeQuery(query);
     return await this.run(new ClusterCall({ method: "GET", path, expects: "users" }));
+  }
+
+  /** Returns one page of a channel's occupied rooms. The hook's reports continue the list. */
+  async occupiedRooms(channel: string, query: OccupiedRoomsQuery = {}): Promise<OccupiedRooms> {
+    const path = encodePath`/channels/${channel}/occupied` + encodeQuery(query);
+    return await this.run(new SingleCall({ method: "GET", path, expects: "rooms" }));
   }
 
   /** Returns one page of a recoverable room's events. */

@@ -55,6 +55,17 @@ export type HookEvent<ClientEvents = AnyEvents> = HookEventFields &
     | NamedEvent<ClientEvents>
   );
 
+/** A change in a room. It has no `socket`. */
+export type RoomReport = Pick<HookEventFields, "id" | "seq" | "namespace"> & { room: string } & (
+    | { event: `room-${"occupied" | "empty"}:${string}`; user: null }
+    | { event: `user-${"joined" | "left"}:${string}`; user: string }
+  );
+
+/** Returns the reports on rooms among a request's events. */
+export function roomReportsOf(events: { event: string }[]): RoomReport[] {
+  return events.filter((it): it is RoomReport => /^(room-(occupied|empty)|user-(joined|left)):/.test(it.event));
+}
+
 /** Returns the events of a hook request. Throws a `HookError` unless a node signed it within five minutes. */
 export async function verifyHook<ClientEvents = AnyEvents>(request: HookRequest): Promise<HookEvent<ClientEvents>[]> {
   const { body, signature, secret } = request;

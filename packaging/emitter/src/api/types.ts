@@ -129,7 +129,18 @@ export interface Presence extends ClusterResponse {
   room: string;
   namespace: string;
   count: number;
-  users: { userId: string; connections: { id: string; node: string; transport: string; since: string | null }[] }[];
+  users: {
+    userId: string;
+    /** `state` is the connection's presence state in the room. It is untrusted input. */
+    connections: { id: string; node: string; transport: string; since: string | null; state?: unknown }[];
+  }[];
+  next: string | null;
+}
+
+export type OccupiedRoomsQuery = Omit<PageQuery, "namespace">;
+
+export interface OccupiedRooms {
+  rooms: string[];
   next: string | null;
 }
 

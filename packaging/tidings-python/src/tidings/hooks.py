@@ -22,6 +22,8 @@ class Sender(TypedDict):
 
 
 class _OptionalFields(TypedDict, total=False):
+    room: str
+    """For `room-occupied:`, `room-empty:`, `user-joined:` and `user-left:`, which have no `socket`."""
     rooms: list[str]
     """For a subscription or snapshot: its rooms."""
     others: bool

@@ -76,6 +76,10 @@ class AsyncApi(BaseApi["AsyncTransport"]):
         """Returns one page of the users in a room."""
         return await self._run(self._routes.presence(room, query))
 
+    async def occupied_rooms(self, channel: str, query: types.OccupiedRoomsQuery | None = None) -> types.OccupiedRooms:
+        """Returns one page of a channel's occupied rooms. The hook's reports continue the list."""
+        return await self._run(self._routes.occupied_rooms(channel, query))
+
     async def history(self, room: str, query: types.HistoryQuery | None = None) -> types.History:
         """Returns one page of a recoverable room's events."""
         return await self._run(self._routes.history(room, query))

@@ -75,6 +75,10 @@ class Api(BaseApi["Transport"]):
         """Returns one page of the users in a room."""
         return self._run(self._routes.presence(room, query))
 
+    def occupied_rooms(self, channel: str, query: types.OccupiedRoomsQuery | None = None) -> types.OccupiedRooms:
+        """Returns one page of a channel's occupied rooms. The hook's reports continue the list."""
+        return self._run(self._routes.occupied_rooms(channel, query))
+
     def history(self, room: str, query: types.HistoryQuery | None = None) -> types.History:
         """Returns one page of a recoverable room's events."""
         return self._run(self._routes.history(room, query))

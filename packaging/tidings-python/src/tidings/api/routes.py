@@ -23,7 +23,7 @@ from .calls import (
 )
 from .error import ApiError
 from .outcome import Request
-from .types import DeletedHistory, History, LoggedOut, Presence, Session
+from .types import DeletedHistory, History, LoggedOut, OccupiedRooms, Presence, Session
 
 MAX_ACK_TIMEOUT_MS = 60_000
 OFFSET_TIMEOUT_SECONDS = 1.0
@@ -76,6 +76,10 @@ class Routes:
     def presence(self, room: str, query: Fields | None) -> Call[Presence]:
         path = self._path("rooms", room, "presence") + _encode_query(query)
         return ClusterCall(Request("GET", path, expects="users"))
+
+    def occupied_rooms(self, channel: str, query: Fields | None) -> Call[OccupiedRooms]:
+        path = self._path("channels", channel, "occupied") + _encode_query(query)
+        return Call(Request("GET", path, expects="rooms"))
 
     def history(self, room: str, query: Fields | None) -> Call[History]:
         path = self._path("rooms", room, "history") + _encode_query(query)

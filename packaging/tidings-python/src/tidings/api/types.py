@@ -121,13 +121,26 @@ class Affected(TypedDict):
     sockets: int
 
 
-class PageQuery(TypedDict, total=False):
-    namespace: str
+class OccupiedRoomsQuery(TypedDict, total=False):
     limit: int
     after: str | None
 
 
-class Connection(TypedDict):
+class OccupiedRooms(TypedDict):
+    rooms: list[str]
+    next: str | None
+
+
+class PageQuery(OccupiedRoomsQuery, total=False):
+    namespace: str
+
+
+class _PresenceState(TypedDict, total=False):
+    state: Any
+    """The connection's presence state in the room. Untrusted input."""
+
+
+class Connection(_PresenceState):
     id: str
     node: str
     transport: str
