@@ -41,18 +41,23 @@ async function startExample(name) {
 }
 
 /** @param {Site} site @returns {Promise<string>} The node's public URL. */
-async function startPortfolio({ app, origins }) {
+async function startPortfolio({ app, url, origins }) {
   const { startMongod } = await import("./mongod.mjs");
   const { createApi } = await import("../portfolio/backend.mjs");
+  const { HOOK_EVENTS, WatchedSymbols } = await import("../portfolio/watched.mjs");
+  const hook = { url: `${url}/hook`, secret: randomUUID(), events: HOOK_EVENTS };
   const [key, databaseUrl] = [randomUUID(), await startMongod()];
   const [{ addresses }] = await startNodes(1, {
-    TIDINGS_CONFIG: pathOf("../portfolio/tidings.toml"),
+    TIDINGS_CONFIG: configureHook(pathOf("../portfolio/tidings.toml"), hook),
     TIDINGS_API_KEY: key,
     TIDINGS_HTTP__ORIGINS: origins,
     DATABASE_URL: databaseUrl,
   });
   const tidings = new Emitter({ url: addresses.private, key });
-  app.use("/api", await createApi({ databaseUrl, sessionSecret: randomUUID(), tidings }));
+  const watched = new WatchedSymbols();
+  app.post("/hook", watched.serveHook(hook.secret));
+  void watched.load(new Api({ url: addresses.private, key }));
+  app.use("/api", await createApi({ databaseUrl, sessionSecret: randomUUID(), tidings, watched }));
   return `http://${addresses.public}`;
 }
 

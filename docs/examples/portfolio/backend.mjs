@@ -8,10 +8,11 @@ import { priceInCents, SYMBOLS } from "./market.mjs";
 const QUOTE_INTERVAL_MS = 1000;
 
 /**
- * @param {{ databaseUrl: string, sessionSecret: string, tidings: import("@tidings/emitter").Emitter }} settings
+ * @param {{ databaseUrl: string, sessionSecret: string, tidings: import("@tidings/emitter").Emitter,
+ *   watched: import("./watched.mjs").WatchedSymbols }} settings
  * @returns {Promise<express.Router>}
  */
-export async function createApi({ databaseUrl, sessionSecret, tidings }) {
+export async function createApi({ databaseUrl, sessionSecret, tidings, watched }) {
   // An election can roll back a write that no majority has acknowledged.
   const mongo = await MongoClient.connect(databaseUrl, { writeConcern: { w: "majority" } });
   const accounts = new Accounts(mongo);
@@ -19,7 +20,7 @@ export async function createApi({ databaseUrl, sessionSecret, tidings }) {
 
   tidings.on("dropped", (report) => console.error("failed to emit an event:", report));
   setInterval(() => {
-    for (const symbol of SYMBOLS) tidings.emitQuote(symbol, { priceCents: priceInCents(symbol) });
+    for (const symbol of watched.current()) tidings.emitQuote(symbol, { priceCents: priceInCents(symbol) });
   }, QUOTE_INTERVAL_MS);
 
   const api = express.Router();

@@ -3,7 +3,7 @@
 // needs: long
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
+import { appendFileSync, readFileSync } from "node:fs";
 import { request } from "node:http";
 import { join } from "node:path";
 import { MongoClient } from "mongodb";
@@ -64,6 +64,7 @@ async function startApplication(defer, uri) {
     PORT: "0",
     DATABASE_URL: uri,
     SESSION_SECRET: "the secret of this test",
+    HOOK_SECRET: "choose-a-hook-secret",
     GATEWAY: node.url,
     TIDINGS_URL: node.privateUrl,
     TIDINGS_API_KEY: API_KEY,
@@ -71,6 +72,8 @@ async function startApplication(defer, uri) {
   const server = spawnChild("node", [join(directory, "server.mjs")], { env, stdio: ["ignore", "pipe", "inherit"] });
   const [, origin] = String(await once(server.stdout, "data")).match(/^Open (\S+)\/ /);
   node.env.TIDINGS_HTTP__ORIGINS = origin;
+  const [hook] = readFileSync(join(directory, "README.md"), "utf8").match(/\[\[hooks\]\][^`]+/);
+  appendFileSync(join(node.home, "tidings.toml"), hook.replace("http://127.0.0.1:3000", origin));
   const { code, stdout, stderr } = await node.run(["check"]);
   assert.equal(code, 0, stderr);
   assert.doesNotMatch(stdout + stderr, /whole documents/);
