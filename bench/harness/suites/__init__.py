@@ -29,6 +29,7 @@ from . import (
     quotes,
     readme,
     replicated,
+    reports,
     scale,
     shared,
     sse,
@@ -80,6 +81,12 @@ SUITES = {
     "tls": Suite("one room over TLS, beside Bun", tls.suite),
     "sse": Suite("Server-Sent Events, beside nchan", sse.suite, rows=sse.ROWS),
     "presence": Suite("2,000 users join a presence room, batched and not", presence.suite),
+    "reports": Suite(
+        "reports to a hook and presence states, by the number of rooms",
+        reports.suite,
+        default_rounds=3,
+        rows=reports.ROWS,
+    ),
     "catch-up": Suite("1,000 clients catch up on the same 1,000 events", catch_up.suite),
     "streams": Suite(
         "100 and 2,000 streams through the libraries", streams.suite, default_rounds=1, rows=streams.ROWS
