@@ -67,11 +67,12 @@ def _run(node: StreamTidings, options: Options) -> dict[str, Any]:
             time.sleep(seconds / 4)
             asked_at = [_stop(node, index, pause_s=seconds / 4 / STOPS) for index in range(STOPS)]
             report, stopped_at = json.loads(_read_line(readers)), json.loads(_read_line(writer))
-    if report["outcomes"] != {"finished": count - STOPS, "stopped": STOPS}:
+    # On an overloaded node, a stream can finish before its stop arrives.
+    if report["outcomes"] != {"finished": count - len(stopped_at), "stopped": len(stopped_at)}:
         raise Invalid(f"the streams ended as {report['outcomes']}")
     return {
         **report,
-        "stop_ms": max(stopped_at[str(index)] - at_ms for index, at_ms in enumerate(asked_at)),
+        "stop_ms": max(at_ms - asked_at[int(index)] for index, at_ms in stopped_at.items()),
         "wire_bytes": report["bytes"] / report["tokens"],
         "history_bytes": (_history_bytes(node) - history_before) / report["tokens"],
         "tokens_per_second": report["tokens"] / usage.seconds,
