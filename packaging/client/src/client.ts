@@ -54,7 +54,10 @@ export function connect(url: string, options: ConnectOptions = {}): Client {
   }
 
   function handleLogout(): void {
-    if (status !== "logged out") subscriptions.reset();
+    if (status !== "logged out") {
+      for (const liveState of [...liveStates]) liveState.handleLogout();
+      subscriptions.reset();
+    }
     for (const reader of [...readers]) reader.end(new StreamError("logged_out", "the client is logged out"));
     setStatus("logged out");
   }

@@ -16,6 +16,8 @@ export class LiveState implements Handle {
   private readonly firstLoad = new AbortController();
   /** Number of loads since a subscription last continued from its offset. */
   private attempts = 0;
+  /** Whether the current subscription has begun, so that a logout resets it. */
+  private hasBegun = false;
 
   constructor(
     private readonly subscribe: (options: SubscribeOptions) => Handle,
@@ -41,6 +43,14 @@ export class LiveState implements Handle {
     this.listener.report(error);
   }
 
+  /** Discards a state that the previous user has loaded, or is loading. */
+  handleLogout(): void {
+    if (this.hasBegun) return;
+    this.firstLoad.abort();
+    // Without an offset, the subscription is outdated from its start.
+    this.follow(null);
+  }
+
   close(): void {
     this.listener.close();
     this.firstLoad.abort();
@@ -53,9 +63,10 @@ export class LiveState implements Handle {
       if (signal.aborted) return;
       this.listener.setStatus(this.attempts++ > 0 ? "retrying" : "loading");
       try {
-        const { state, offset } = await (this.options as Required<SubscribeOptions>).load({ signal });
-        if (!signal.aborted) this.options.onState?.(state);
-        if (!signal.aborted) this.follow(offset);
+        const loaded = await (this.options as Required<SubscribeOptions>).load({ signal });
+        if (!("state" in Object(loaded))) throw new TypeError("load must return { state, offset }");
+        if (!signal.aborted) await this.options.onState?.(loaded.state);
+        if (!signal.aborted) this.follow(loaded.offset);
         return;
       } catch (cause) {
         if (signal.aborted) return;
@@ -68,6 +79,7 @@ export class LiveState implements Handle {
   private follow(after: SubscribeOptions["after"]): void {
     const { options, current: previous } = this;
     let isOutdated = false;
+    this.hasBegun = false;
     this.current = this.subscribe({
       after,
       onEvent: (name, ...args) => (isOutdated ? undefined : options.onEvent?.(name, ...args)),
@@ -78,6 +90,7 @@ export class LiveState implements Handle {
       },
       // Waiting for this call keeps a page from loading while it is offline or logged out.
       onSubscribed: (subscribed) => {
+        this.hasBegun = true;
         if (!isOutdated) this.attempts = 0;
         // Once is normal, after an outage.
         if (this.attempts > 1) this.listener.report({ ...OUTDATED });

@@ -85,7 +85,7 @@ export interface SubscribeOptions<Events = unknown, Snapshot = unknown> {
   /** Gets the state: at first unless `after` is given, and after each reset. Retried if it fails. */
   load?(context: { signal: AbortSignal }): Loaded<Snapshot> | PromiseLike<Loaded<Snapshot>>;
   /** Replaces the state with the one from `load`. The events after its offset follow. */
-  onState?(state: Snapshot): void;
+  onState?(state: Snapshot): unknown;
   /** Receives the users in the rooms after each change. The channel needs `presence = true`. */
   onPresence?(presence: Members): void;
   /** Number of earlier events to get from each room. The channel needs `history = true`. */

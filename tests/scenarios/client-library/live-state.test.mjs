@@ -69,6 +69,39 @@ check("a load is repeated after an exception, a missing offset and an outdated o
   assert.deepEqual(counter.errors, ["handler_failed", "outdated_state", "outdated_state"]);
 });
 
+check("a load that returns no state is reported, and shows nothing", async (defer) => {
+  const [counter, shown] = [await createCounter("shapeless"), []];
+  const loads = [() => ({ offset: counter.saved.offset, count: 0 }), counter.loadAmidChanges];
+  const onState = (state) => shown.push((counter.shown = state));
+  await counter.settles(counter.follow(openClient(defer, node, "shapeless"), loads, { onState }), 2);
+  assert.deepEqual([counter.errors, shown], [["handler_failed"], [1]]);
+});
+
+check("a state whose handler rejects is loaded again", async (defer) => {
+  const counter = await createCounter("rejecting");
+  const onState = async (state) => (counter.loads === 1 ? assert.fail() : (counter.shown = state));
+  await counter.settles(counter.follow(openClient(defer, node, "rejecting"), [counter.loadAmidChanges], { onState }), 2);
+  assert.deepEqual(counter.errors, ["handler_failed"]);
+});
+
+check("the next user does not get a state that was loading at a logout", async (defer) => {
+  let sub = "first-user";
+  const [counter, gate, calls] = [await createCounter("logout"), Promise.withResolvers(), []];
+  const client = openClient(defer, node, sub, { getToken: () => hs256({ sub }).token });
+  const slowLoad = () => gate.promise.then(() => ({ ...counter.saved, state: "private" }));
+  const onState = (state) => calls.push((counter.shown = state));
+  const subscription = counter.follow(client, [slowLoad, counter.loadAmidChanges], { onState, onReset: () => calls.push("reset") });
+  await until("it is live", () => client.status === "live", TIMEOUT_MS);
+  await api.logOutUser(sub);
+  await until("it is logged out", () => client.status === "logged out", TIMEOUT_MS);
+  assert.deepEqual(calls, ["reset"]);
+  sub = "second-user";
+  gate.resolve();
+  await client.refresh();
+  await counter.settles(subscription, 2);
+  assert.deepEqual(calls.filter((it) => it !== "reset"), [1]);
+});
+
 check("a page loads without a node, and again only once it has one", async (defer) => {
   const [counter, client] = [await createCounter("offline"), openClient(defer, node, "offline", { autoConnect: false })];
   const subscription = counter.follow(client, [() => ({ state: 0, offset: null }), counter.loadAmidChanges]);
