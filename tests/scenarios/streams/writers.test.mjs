@@ -198,4 +198,15 @@ check("a stop cancels a ReadableStream that is silent", async () => {
   assert.deepEqual([(await cancelled.promise).name, await ended], ["AbortError", "stopped"]);
 });
 
+check("a chunk that is too large fails no other stream", async () => {
+  const [gate, own] = [Promise.withResolvers(), apiOf(node)];
+  const startWith = (chunk) => own.startStream(newAnswer().room, async function* () {
+    await gate.promise;
+    yield chunk;
+  }, { onError: () => {} });
+  const streams = [await startWith("before"), await startWith("x".repeat(10_500_000)), await startWith("after")];
+  gate.resolve();
+  assert.deepEqual(await Promise.all(streams.map((it) => it.ended)), ["finished", "failed", "finished"]);
+});
+
 await runChecks({ concurrency: 8, deadlineMs: 2 * TIMEOUT_MS });

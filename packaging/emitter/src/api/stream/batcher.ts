@@ -6,7 +6,7 @@ import type { Accepted } from "../types";
 
 const INTERVAL_MS = 50;
 const MAX_BATCH_EMITS = 1000;
-/** A batch ends once its JSON is this long. */
+/** A longer event leaves alone, so that no other stream fails if the node refuses its request. */
 const MAX_BATCH_LENGTH = 256 * 1024;
 
 type Result = Accepted | ApiError;
@@ -32,20 +32,22 @@ export class Batcher {
 
   private flush(): void {
     this.flushedAt = performance.now();
-    while (this.waiting.length > 0) {
-      const calls: EmitCall[] = [];
-      let length = 0;
-      for (const entry of this.waiting) {
-        const emit = entry.encode();
-        calls.push(new EmitCall(emit));
-        length += emit.json.length;
-        if (calls.length === MAX_BATCH_EMITS || length >= MAX_BATCH_LENGTH) break;
+    let batch = new Map<Entry, EmitCall>();
+    let length = 0;
+    for (const entry of this.waiting.splice(0)) {
+      const emit = entry.encode();
+      if (batch.size === MAX_BATCH_EMITS || (batch.size > 0 && length + emit.json.length > MAX_BATCH_LENGTH)) {
+        void this.sendBatch(batch);
+        [batch, length] = [new Map(), 0];
       }
-      void this.sendBatch(this.waiting.splice(0, calls.length), new BatchCall(calls));
+      batch.set(entry, new EmitCall(emit));
+      length += emit.json.length;
     }
+    void this.sendBatch(batch);
   }
 
-  private async sendBatch(entries: Entry[], call: BatchCall): Promise<void> {
+  private async sendBatch(batch: Map<Entry, EmitCall>): Promise<void> {
+    const [entries, call] = [[...batch.keys()], new BatchCall([...batch.values()])];
     const { results } = await this.run(call).catch((error: ApiError) => ({ results: error.results ?? entries.map(() => error) }));
     for (const [index, entry] of entries.entries()) entry.settle(results[index] as Result);
   }

@@ -13,7 +13,7 @@ from .log import BATCH_INTERVAL_SECONDS, WRITE_TIMEOUT_SECONDS, StreamLog
 
 MAX_BATCH_EMITS = 1000
 MAX_BATCH_LENGTH = 256 * 1024
-"""A batch ends once its JSON is this long."""
+"""A longer event leaves alone, so that no other stream fails if the node refuses its request."""
 
 Run = Callable[[Call[Any]], Awaitable[Any]]
 Entry = tuple[StreamLog, "asyncio.Future[object]"]
@@ -40,18 +40,19 @@ class Batcher:
 
     def _flush(self, loop: asyncio.AbstractEventLoop) -> None:
         self._flushed_at = time.monotonic()
-        entries = self._waiting.pop(loop)
-        batch: dict[asyncio.Future[object], EmitCall] = {}
+        batches: list[dict[asyncio.Future[object], EmitCall]] = []
         length = 0
-        for entry in entries:
-            log, future = entry
-            batch[future] = call = log.take()
+        for log, future in self._waiting.pop(loop):
+            call = log.take()
             length += len(call.request.body)
-            if len(batch) == MAX_BATCH_EMITS or length >= MAX_BATCH_LENGTH or entry is entries[-1]:
-                request = loop.create_task(self._send_batch(batch))
-                self._requests.add(request)
-                request.add_done_callback(self._requests.discard)
-                batch, length = {}, 0
+            if not batches or len(batches[-1]) == MAX_BATCH_EMITS or length > MAX_BATCH_LENGTH:
+                batches.append({})
+                length = len(call.request.body)
+            batches[-1][future] = call
+        for batch in batches:
+            request = loop.create_task(self._send_batch(batch))
+            self._requests.add(request)
+            request.add_done_callback(self._requests.discard)
 
     async def _send_batch(self, batch: dict[asyncio.Future[object], EmitCall]) -> None:
         call = BatchCall(list(batch.values()))
