@@ -54,7 +54,7 @@ export class Page {
     const { id, recovered } = this.socket;
     this.log(this.user, "at", node.env.TIDINGS_NODE__NAME, outcome, id, recovered);
     // An acknowledged state is not set again, so a recovery must restore it.
-    if (!recovered) this.#confirmed.clear();
+    if (outcome === "connected" && !recovered) this.#confirmed.clear();
     if (outcome !== "connected") {
       this.interrupt();
       this.socket.close().off("connect").off("connect_error");

@@ -24,6 +24,7 @@ const CONFIG = `
   chat = { rooms = ["chat:{id}"], open = true, class = "recoverable", presence = true, presence_state = true }
   hall = { rooms = ["hall:{id}"], open = true, presence = true, presence_state = true, presence_interval = "300ms" }
   quote = { rooms = ["quote:{id}"], open = true, class = "conflated" }
+  online = { rooms = ["user:{user}"] }
   ${JWT_CONFIG}`;
 
 /** Each fault gets the node to strike, and a function that waits for the fault's duration. */
@@ -105,7 +106,8 @@ export async function runScenario(defer, seed, log) {
   const follow = () => backend.followFromNow(random.pick(nodes), "quote").catch(() => undefined);
   const lateRooms = (await lateBackend) ?? (await until("the rooms are listed", follow, TIMEOUT_MS, 200));
   try {
-    await waitForTruth(pages, backend, lateRooms);
+    // A `connect` that no peer has heard of has its only record on the node's disk.
+    await waitForTruth(pages, backend, lateRooms, faults.includes("cut and replacement"));
     await compareWithApi(random.pick(nodes), pages);
   } finally {
     for (const node of nodes) log(node.env.TIDINGS_NODE__NAME, node.log);
@@ -147,28 +149,29 @@ function findTruth(pages) {
 const hasPresence = (room) => !room.startsWith("quote");
 
 /** Returns what is believed, and what should be. */
-function compare(pages, backend, lateRooms) {
+function compare(pages, backend, lateRooms, mayLackDisconnects) {
   const [lists, all] = [findTruth(pages), [...pages]];
   const viewsOf = (listOf) => all.map((page) => [...page.wanted.keys()].filter(hasPresence).map((room) => [room, listOf(page, room)]));
   const { rooms, members, users, sockets } = backend;
   const believed = { rooms, members, users, sockets, lateRooms: lateRooms(), views: viewsOf((page, room) => page.lists?.get(room)) };
   const truth = {
-    rooms: new Set(lists.keys()),
+    rooms: new Set([...lists.keys(), ...all.map(({ user }) => `user:${user}`)]),
     members: new Set([...lists].filter(([room]) => hasPresence(room)).flatMap(([room, list]) => [...list.users].map((it) => `${room} ${it}`))),
     users: new Set(all.map(({ user }) => user)),
     sockets: new Set(all.map(({ socket }) => socket?.id)),
     lateRooms: new Set(lists.keys().filter((room) => !hasPresence(room))),
     views: viewsOf((_, room) => lists.get(room)),
   };
+  if (mayLackDisconnects) for (const name of ["users", "sockets"]) believed[name] = believed[name].intersection(truth[name]);
   return [believed, truth];
 }
 
 /** Waits until all beliefs are true, and stay so. */
-async function waitForTruth(pages, backend, lateRooms) {
+async function waitForTruth(pages, ...beliefs) {
   const deadline = Date.now() + TIMEOUT_MS;
   for (let trueSince = Date.now(); Date.now() - trueSince < QUIET_MS; await sleep(100)) {
     const isSettled = pages.values().every((page) => page.isSettled);
-    const pair = compare(pages, backend, lateRooms);
+    const pair = compare(pages, ...beliefs);
     if (isSettled && isDeepStrictEqual(...pair)) continue;
     trueSince = Date.now();
     if (trueSince < deadline) continue;
