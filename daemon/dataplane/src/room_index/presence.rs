@@ -410,6 +410,21 @@ mod tests {
     }
 
     #[test]
+    fn only_a_restart_makes_a_repeated_first_page_lose_a_reporter() {
+        let (here, there) = (Presence::default(), Presence::default());
+        here.follow(|_| true);
+        there.publish(PresenceEntry::Reporter(ReporterEntry { rank: 0, run: 1 }));
+        let (page, _) = there.next_changes_page_for_peer(PeerSyncProgress::default());
+        let apply = |boot_id| {
+            here.apply_peer_changes("other", boot_id, page.clone());
+            Vec::from_iter(here.take_changes().iter().map(|it| it.status))
+        };
+        assert_eq!(apply(1), [EntryStatus::Published]);
+        assert_eq!(apply(1), []);
+        assert_eq!(apply(2), [EntryStatus::Lost, EntryStatus::Published]);
+    }
+
+    #[test]
     fn batches_are_an_interval_apart() {
         let (presence, start, interval) =
             (Presence::default(), Instant::now(), Duration::from_secs(1));

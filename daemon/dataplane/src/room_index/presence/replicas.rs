@@ -40,8 +40,7 @@ impl Replicas {
         page: PresenceChangePage,
     ) -> Vec<EntryChange> {
         let mut changes = match page.after_seq {
-            // Full sync: the pages add back what is still present.
-            0 => self.remove_peers(|it| it == peer),
+            0 => self.begin_full_sync(peer, boot_id),
             seq if seq == self.applied_seq(peer, boot_id) => Vec::new(),
             _ => return Vec::new(),
         };
@@ -64,6 +63,18 @@ impl Replicas {
                 });
             }
         }
+        changes
+    }
+
+    /// Removes a peer's entries, which its pages add back if they are still present. Its offer to
+    /// report stays unless it has restarted, since a late response is enough to repeat a first page.
+    fn begin_full_sync(&mut self, peer: &Arc<str>, boot_id: u64) -> Vec<EntryChange> {
+        let is_same_run = self.applied_seq(peer, boot_id) > 0;
+        let mut changes = self.remove_peers(|it| it == peer);
+        let is_kept =
+            |it: &mut EntryChange| is_same_run && matches!(it.entry, PresenceEntry::Reporter(_));
+        let kept = changes.extract_if(.., is_kept).map(|it| it.entry);
+        self.0.entry(peer.clone()).or_default().entries.extend(kept);
         changes
     }
 
