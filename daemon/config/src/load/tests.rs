@@ -437,7 +437,7 @@ fn reports_invalid_channels() {
             "[channels.news]\nroom = \"news\"\nrooms = [\"news\"]",
             "channels.news.room: unknown; did you mean rooms? valid keys: rooms, class, interval, \
              per_event, window, max_entries, max_bytes, presence, presence_interval, presence_claims, \
-             require, guests, open, history, client_events, namespace, params, snapshot, stored",
+             presence_state, require, guests, open, history, client_events, namespace, params, snapshot, stored",
         ),
         (
             "[channels.news]\nrooms = [\"news\"]\npresence_interval = \"1s\"",

@@ -261,6 +261,7 @@ mod tests {
                 .replace("{symbol}", "EUR%2FUSD");
             let path = path
                 .replace("{room}", "quote:%C3%A9")
+                .replace("{channel}", "a%2Fb")
                 .replace("{node}", "a%2Fb")
                 .replace("{name}", "a%2Fb");
             let (found, params) = find_route(&route.method, &path).unwrap();
