@@ -14,6 +14,8 @@ import { Page } from "./page.mjs";
 const TIMEOUT_MS = 90_000;
 /** Longer than the time for which a node keeps an absence to itself. */
 const QUIET_MS = 4000;
+/** Time in which a connect reaches the peers. */
+const REPLICATION_MS = 1000;
 const USERS = ["ann", "bob", "cleo", "dan", "eve", "finn"];
 const ROOMS = ["chat:a", "chat:b", "chat:c", "hall:a", "hall:b", "quote:a", "quote:b", "quote:c", "quote:d", "quote:e"];
 
@@ -27,6 +29,17 @@ const CONFIG = `
   online = { rooms = ["user:{user}"] }
   ${JWT_CONFIG}`;
 
+/** Kills a node and deletes its data, which had the only record of the connects that no peer has heard of. */
+async function destroy(node, backend, isolate = () => {}) {
+  const since = backend.events.length;
+  await sleep(REPLICATION_MS);
+  await isolate();
+  await node.stop("SIGKILL");
+  rmSync(join(node.home, "data"), { recursive: true });
+  await sleep(REPLICATION_MS);
+  backend.unsharedConnects.push(...backend.events.slice(since).filter(({ event }) => event === "connect"));
+}
+
 /** Each fault gets the node to strike, and a function that waits for the fault's duration. */
 const FAULTS = {
   async crash({ node, wait }) {
@@ -34,9 +47,8 @@ const FAULTS = {
     await wait();
     await node.start();
   },
-  async replacement({ node, wait }) {
-    await node.stop("SIGKILL");
-    rmSync(join(node.home, "data"), { recursive: true });
+  async replacement({ node, backend, wait }) {
+    await destroy(node, backend);
     await wait();
     await node.start();
   },
@@ -58,11 +70,12 @@ const FAULTS = {
     await wait();
     backend.status = 200;
   },
-  async "cut and replacement"({ node, wait }) {
-    const repair = cutOff(node);
-    await wait();
-    await node.stop("SIGKILL");
-    rmSync(join(node.home, "data"), { recursive: true });
+  async "cut and replacement"({ node, backend, wait }) {
+    let repair;
+    await destroy(node, backend, () => {
+      repair = cutOff(node);
+      return wait();
+    });
     repair();
     await node.start();
   },
@@ -74,6 +87,7 @@ const FAULTS = {
 /** Returns the names of the faults. */
 export async function runScenario(defer, seed, log) {
   const [random, backend] = [new Random(seed), await new Backend().start(defer)];
+  backend.unsharedConnects = [];
   backend.respond = (body) => void log("hook", backend.status, body);
   const nodes = await startCluster(defer, 3, backend.config + CONFIG, { hasFixedPorts: true, env: { TIDINGS_NODE__SHARDS: "1" } });
   await waitUntilSettled(nodes);
@@ -92,6 +106,7 @@ export async function runScenario(defer, seed, log) {
       await FAULTS[name]({ node, backend, wait: () => sleep(durationMs) });
       log("fault ends");
       await node.waitUntilReady();
+      for (const each of nodes) await each.waitForPeers(2);
     }
   })().finally(() => (isDone = true));
   striking.catch(() => {});
@@ -106,8 +121,7 @@ export async function runScenario(defer, seed, log) {
   const follow = () => backend.followFromNow(random.pick(nodes), "quote").catch(() => undefined);
   const lateRooms = (await lateBackend) ?? (await until("the rooms are listed", follow, TIMEOUT_MS, 200));
   try {
-    // A `connect` that no peer has heard of has its only record on the node's disk.
-    await waitForTruth(pages, backend, lateRooms, faults.includes("cut and replacement"));
+    await waitForTruth(pages, backend, lateRooms);
     await compareWithApi(random.pick(nodes), pages);
   } finally {
     for (const node of nodes) log(node.env.TIDINGS_NODE__NAME, node.log);
@@ -149,7 +163,7 @@ function findTruth(pages) {
 const hasPresence = (room) => !room.startsWith("quote");
 
 /** Returns what is believed, and what should be. */
-function compare(pages, backend, lateRooms, mayLackDisconnects) {
+function compare(pages, backend, lateRooms) {
   const [lists, all] = [findTruth(pages), [...pages]];
   const viewsOf = (listOf) => all.map((page) => [...page.wanted.keys()].filter(hasPresence).map((room) => [room, listOf(page, room)]));
   const { rooms, members, users, sockets } = backend;
@@ -162,16 +176,19 @@ function compare(pages, backend, lateRooms, mayLackDisconnects) {
     lateRooms: new Set(lists.keys().filter((room) => !hasPresence(room))),
     views: viewsOf((_, room) => lists.get(room)),
   };
-  if (mayLackDisconnects) for (const name of ["users", "sockets"]) believed[name] = believed[name].intersection(truth[name]);
+  for (const [name, field] of [["users", "user"], ["sockets", "socket"]]) {
+    const excused = new Set(backend.unsharedConnects.map((it) => it[field])).difference(truth[name]);
+    believed[name] = believed[name].difference(excused);
+  }
   return [believed, truth];
 }
 
 /** Waits until all beliefs are true, and stay so. */
-async function waitForTruth(pages, ...beliefs) {
+async function waitForTruth(pages, backend, lateRooms) {
   const deadline = Date.now() + TIMEOUT_MS;
   for (let trueSince = Date.now(); Date.now() - trueSince < QUIET_MS; await sleep(100)) {
     const isSettled = pages.values().every((page) => page.isSettled);
-    const pair = compare(pages, ...beliefs);
+    const pair = compare(pages, backend, lateRooms);
     if (isSettled && isDeepStrictEqual(...pair)) continue;
     trueSince = Date.now();
     if (trueSince < deadline) continue;
