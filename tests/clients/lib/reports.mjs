@@ -38,7 +38,9 @@ export class Backend {
     if (kind.startsWith("room-")) toggle(this.rooms, room, isStart);
     else if (kind.startsWith("user-")) toggle(this.members, `${room} ${user}`, isStart);
     else {
-      toggle(this.sockets, socket, isStart);
+      const lastConnect = this.events.findLast((it) => it.event === "connect" && it.socket === socket);
+      const isOutdated = !isStart && lastConnect?.seq > Number(event.id.split(":")[1]);
+      if (!isOutdated) toggle(this.sockets, socket, isStart);
       toggle(this.users, user, isStart || others);
     }
   }
