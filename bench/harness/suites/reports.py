@@ -200,8 +200,8 @@ def _measure_changes(cluster: TidingsPair, options: Options) -> dict[str, object
         with measure_usage(cluster.pids, False) as leaves:
             change_rooms("unsubscribe:doc", reports + 2 * per_phase)
         if sum(_Hook.counts) != reports + 2 * per_phase:
-            outcomes = [node.series("tidings_hook_events_total") for node in cluster.members]
-            raise Invalid(f"not {reports + 2 * per_phase} reports: {outcomes}")
+            losses = sum(node.read_log().count("a peer is down") for node in cluster.members)
+            raise Invalid(f"reports were repeated, and nodes lost a peer {losses} times")
     return {
         "report": {"cpu_us": (_cpu_us(joins) + _cpu_us(leaves)) / (2 * per_phase)},
         "state": {"cpu_us": _cpu_us(states) / (ACTORS * STATE_ROUNDS)},
