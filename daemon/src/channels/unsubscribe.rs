@@ -12,6 +12,7 @@ use super::{
     params::{EventError, expand_subscriptions, parse_params},
     reply::{EventOutcome, UnsubscribeReply, to_raw_json},
     subscribe::find_channel,
+    user_room_name,
 };
 
 /// The event with which a client of numbered requests leaves rooms.
@@ -70,8 +71,11 @@ impl ChannelHandler {
 
     fn leave_rooms(&self, context: &mut SocketContext<'_>, rooms: &[Arc<str>]) {
         self.subscriber(context).quota.remove(rooms);
+        // A channel can name the user's own room, which a socket is in without subscribing.
+        let own_room = user_room_name(&socket_user_id(context));
+        let left = rooms.iter().filter(|room| **room != own_room).cloned();
         context
             .requested_effects
-            .extend(rooms.iter().cloned().map(Effect::LeaveRoom));
+            .extend(left.map(Effect::LeaveRoom));
     }
 }
