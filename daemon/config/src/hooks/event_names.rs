@@ -3,7 +3,7 @@
 
 use super::{Hook, HookEvent, RoomReport, event::matches_name};
 use crate::{
-    Config,
+    Channel, Config, RoomTemplate,
     problem::{ProblemCollector, edit_distance},
 };
 
@@ -59,7 +59,7 @@ fn describe_misspelling(config: &Config, event: &str) -> Option<String> {
     let meant = match &*lowered {
         _ if is_connect => "connect".to_owned(),
         "disconnect" => lowered,
-        _ => find_meant_guard(config, event)?,
+        _ => find_meant_guard(config, event).or_else(|| find_meant_report(config, event))?,
     };
     Some(format!(
         "names an event that clients send, so the hook would not be asked; write {meant:?}"
@@ -83,6 +83,22 @@ fn find_meant_guard(config: &Config, event: &str) -> Option<String> {
     let differs_in_case = word == kind && rest.starts_with(':');
     (differs_in_case || channels.any(|name| matches_name(pattern, name)))
         .then(|| format!("{kind}:{pattern}"))
+}
+
+/// Returns the report that a client's event is a misspelling of.
+fn find_meant_report(config: &Config, event: &str) -> Option<String> {
+    let (word, pattern) = match event.split_once(':') {
+        Some(parts) => parts,
+        // Applications have their own events named `user-joined` and `user-left`.
+        None if event.starts_with("room") => (event, "*"),
+        None => return None,
+    };
+    let word = word.to_ascii_lowercase();
+    let mut prefixes = RoomReport::ALL.into_iter().map(RoomReport::prefix);
+    let prefix = prefixes.find(|it| edit_distance(&word, it) <= MAX_TYPOS)?;
+    let mut channels = config.channels.keys();
+    let names_channel = channels.any(|name| matches_name(pattern, name));
+    names_channel.then(|| format!("{prefix}:{pattern}"))
 }
 
 /// Describes a report that the hook would not get, or not get the opposite of.
@@ -115,10 +131,36 @@ fn describe_missed_report(
                 "an earlier hook lists this for channels.{name}, and only one may"
             ));
         }
+        if let Some(other) = find_overlapping_channel(config, report, name, channel) {
+            return Some(format!(
+                "a room can belong to channels.{name} and channels.{other}, but is reported under \
+                 one name; follow only one of them"
+            ));
+        }
         let opposite = String::from(HookEvent::Report(report.opposite(), name));
         (!hook.follows(report.opposite(), name, channel))
             .then(|| format!("needs {opposite:?} in the same hook"))
     })
+}
+
+/// Returns another channel for which a hook lists `report`, and which can have a room of `channel`.
+fn find_overlapping_channel<'a>(
+    config: &'a Config,
+    report: RoomReport,
+    name: &str,
+    channel: &Channel,
+) -> Option<&'a String> {
+    let is_shared = |room: &RoomTemplate| channel.rooms.iter().any(|it| it.overlaps(room));
+    let found = config.channels.iter().find(|(other_name, other)| {
+        *other_name != name
+            && other.namespace == channel.namespace
+            && other.rooms.iter().any(is_shared)
+            && config
+                .hooks
+                .iter()
+                .any(|it| it.follows(report, other_name, other))
+    });
+    found.map(|(name, _)| name)
 }
 
 fn describe_missed_channels(config: &Config, hook: &Hook, event: &str) -> Option<String> {
