@@ -55,7 +55,8 @@ impl ChannelHandler {
             return Err(EventError::new("invalid_params", message));
         }
         if !self.has_right_in_room(context, &room, |channel| channel.presence_state) {
-            let message = "the socket is not in that room, or may not set a state there";
+            let message =
+                "the socket is not in that room, or its channel lacks presence_state = true";
             return Err(EventError::new("forbidden", message));
         }
         if state.is_some() && !context.memory_budget.try_admit_subscriptions(1) {

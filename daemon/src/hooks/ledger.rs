@@ -351,6 +351,13 @@ impl Ledger {
         owed.filter_map(|(fact, it)| it.question(fact)).collect()
     }
 
+    /// Returns the ends that the hook has yet to be told, which a peer that has just started has not seen.
+    pub(super) fn list_unreported_ends(&self) -> Vec<Question> {
+        let rooms = self.records.iter().filter(|(_, it)| it.socket.is_none());
+        let ends = rooms.filter(|(_, it)| it.is_certain && it.is_leaving());
+        ends.filter_map(|(fact, it)| it.question(fact)).collect()
+    }
+
     /// Returns the rooms after `after` that the hook was last told are occupied. A report follows for
     /// each room that is missing or listed wrongly. Only the reporter can promise that.
     pub(super) fn occupied_rooms(

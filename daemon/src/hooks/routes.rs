@@ -53,7 +53,7 @@ impl Routes {
         self.channels.is_empty() && self.disconnect_hooks.is_empty()
     }
 
-    /// Returns the first channel under which a room, or its users, are reported.
+    /// Returns the channel under which a room, or its users, are reported.
     pub(super) fn find_room(
         &self,
         namespace: &str,

@@ -1,7 +1,7 @@
 // A hook learns which rooms are occupied, and who is in them.
 import assert from "node:assert/strict";
 import { check, runChecks, sleep, until } from "../../clients/lib/check.mjs";
-import { connectClient, reconnect, subscribe } from "../../clients/lib/clients.mjs";
+import { connectClient, reconnect, subscribe, takeOffline } from "../../clients/lib/clients.mjs";
 import { Node, startCluster } from "../../clients/lib/node.mjs";
 import { Backend, ROOM_EVENTS } from "../../clients/lib/reports.mjs";
 import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
@@ -34,6 +34,16 @@ async function enter(node, user, room) {
 }
 
 const recover = (node, socket) => until("the client is back", async () => (await reconnect(node, socket)) === "connected", TIMEOUT_MS);
+
+check("a client that unsubscribes from its user's room still gets the events for its user", async (defer) => {
+  const { nodes: [node] } = await start(defer, 1, pairOf("online"));
+  const ann = await connectClient(node, hs256({ sub: "ann" }));
+  await subscribe(ann, "online");
+  assert.equal((await ann.emitWithAck("unsubscribe:online", {})).ok, true);
+  await ann.emitWithAck("rooms:leave", ["user:ann"]);
+  await node.api("POST", "/emit", { user: "ann", event: "note", data: "hello" });
+  await until("the note arrives", () => ann.notes.includes("hello"), TIMEOUT_MS);
+});
 
 check("three nodes report each change once and in order, but no reload or recovery", async (defer) => {
   const { backend, nodes, waitFor } = await start(defer, 3, CHAT_EVENTS);
@@ -135,15 +145,35 @@ check("a report's result can emit, and a client cannot forge a report", async (d
   assert.deepEqual(backend.lines, ["room-occupied quote:a"]);
 });
 
+check("a refused report is repeated", async (defer) => {
+  const { backend, nodes: [node] } = await start(defer, 1, pairOf("quote"));
+  backend.respond = (body) => ({ results: JSON.parse(body).events.map(({ id }) => ({ id, refuse: { code: "unavailable" } })) });
+  await enter(node, "ann", "quote:a");
+  await until("it is repeated", () => backend.lines.length > 1, TIMEOUT_MS);
+});
+
+check("an end that has waited for a quorum is reported by nodes that never saw the room", async (defer) => {
+  const { nodes: [first, ...others], waitFor } = await start(defer, 3, pairOf("quote"));
+  const ann = await enter(first, "ann", "quote:a");
+  await waitFor("room-occupied quote:a");
+  for (const node of others) await node.stop();
+  await takeOffline(first, ann);
+  await Promise.all(others.map(async (it) => (await it.start()).waitUntilReady()));
+  await first.stop();
+  await waitFor("room-empty quote:a");
+});
+
 check("settings that would miss reports are refused", async (defer) => {
   const hookOf = (path, events) => `{ url = "http://127.0.0.1/${path}", events = ${JSON.stringify(events)}, secret = "the secret of a hook in a test" }`;
+  const channels = CHANNELS.replace("[channels]", '[channels]\ninbox.rooms = ["user:{user}"]');
   for (const [lists, message] of [
     [[["room-occupied:quote"]], /needs "room-empty:quote" in the same hook/],
     [[pairOf("quotes")], /names no channel/],
     [[["user-joined:quote", "user-left:quote"]], /needs a channel with presence = true/],
     [[pairOf("*"), pairOf("quote")], /an earlier hook lists this/],
+    [[pairOf("online"), pairOf("inbox")], /follow only one of them/],
   ]) {
-    const { code, stderr } = await new Node(defer, `hooks = [${lists.map((it, index) => hookOf(index, it))}]${CHANNELS}`).run(["check"]);
+    const { code, stderr } = await new Node(defer, `hooks = [${lists.map((it, index) => hookOf(index, it))}]${channels}`).run(["check"]);
     assert.notEqual(code, 0);
     assert.match(stderr, message);
   }

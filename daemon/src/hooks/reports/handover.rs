@@ -1,7 +1,7 @@
 //! Passes a draining node's duties to a peer, since the node may never restart.
 //!
 //! The peers have seen the same changes. They lack only what this node has restored from its store,
-//! or has failed to report.
+//! what it has failed to report, and the ends from before their own start.
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -101,11 +101,16 @@ impl Hooks {
     async fn transfer(&self, relay: &ClusterRelay, successor: &str, was_reporter: bool) -> bool {
         for hook in self.iter() {
             let questions = hook.ledger.lock().list_for_handover();
-            for page in questions.chunks(MAX_QUESTIONS_PER_REQUEST) {
+            let ends = hook.ledger.lock().list_unreported_ends();
+            let pages = questions.chunks(MAX_QUESTIONS_PER_REQUEST);
+            let pages = pages.map(|page| (page, was_reporter));
+            // A successor that knows of an end needs no cause for doubt, as its clients may return.
+            let ends = ends.chunks(MAX_QUESTIONS_PER_REQUEST).map(|it| (it, false));
+            for (page, is_handover) in Vec::from_iter(pages.chain(ends)) {
                 let inquiry = Inquiry::Questions {
                     namespace: hook.settings().namespace.clone(),
                     questions: page.to_vec(),
-                    is_handover: was_reporter,
+                    is_handover,
                 };
                 if send_inquiry(relay, successor, &inquiry).await.is_none() {
                     return false;

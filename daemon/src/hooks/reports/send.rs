@@ -10,7 +10,7 @@ use super::previous_version::PreviousVersionPeers;
 use crate::hooks::{
     Hook, Hooks, QueuedEvent,
     hook::user_ordering_key,
-    ledger::{Ledger, Question, UserStatus},
+    ledger::{Fact, Ledger, Question, UserStatus},
     wire::HookPayload,
 };
 
@@ -74,9 +74,12 @@ impl Hooks {
         let mut event = QueuedEvent::for_lifecycle(
             payload,
             Box::new(move |result| {
+                // A backend that refuses a report on a room has not stored it.
+                let is_room = matches!(fact, Fact::Room(..));
+                let is_taken = result.is_ok_and(|it| it.rejection.is_none() || !is_room);
                 own_hook.update_ledger(|ledger| {
-                    ledger.on_hook_result(result.is_err());
-                    let has_succeeded = result.is_ok() && is_still_true(ledger);
+                    ledger.on_hook_result(!is_taken);
+                    let has_succeeded = is_taken && is_still_true(ledger);
                     ledger.finish(&fact, has_succeeded, Instant::now());
                 });
                 reports.wake();
