@@ -25,7 +25,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// Names of all example blocks that a test runs.
-const TESTED_EXAMPLE_NAMES: [&str; 64] = [
+const TESTED_EXAMPLE_NAMES: [&str; 73] = [
     "api-node",
     "api-python",
     "auth-auth0",
@@ -63,6 +63,11 @@ const TESTED_EXAMPLE_NAMES: [&str; 64] = [
     "framework-rails-outbox",
     "framework-rails-relay",
     "framework-rails-table",
+    "frameworks-backend",
+    "frameworks-client",
+    "frameworks-settings",
+    "frameworks-svelte",
+    "frameworks-vue",
     "history-settings",
     "hook-express",
     "hook-fastapi",
@@ -85,6 +90,10 @@ const TESTED_EXAMPLE_NAMES: [&str; 64] = [
     "sse-fetch",
     "sse-python",
     "sse-settings",
+    "stream-events",
+    "stream-python",
+    "stream-reader",
+    "stream-settings",
     "subscribe",
     "turbo-element",
     "turbo-event",
