@@ -18,12 +18,7 @@ use rustls::{
     server::{ResolvesServerCert, WantsServerCert},
 };
 use tokio_rustls::TlsAcceptor;
-use x509_parser::{
-    certificate::X509Certificate,
-    oid_registry::{OID_EC_P256, OID_NIST_EC_P384},
-    public_key::PublicKey,
-    x509::X509Version,
-};
+use x509_parser::{certificate::X509Certificate, public_key::PublicKey, x509::X509Version};
 
 pub use certificate::CertificateHolder;
 pub use names::CertificateNames;
@@ -61,19 +56,12 @@ pub enum TlsError {
     /// The key type is unsupported. Holds the size of the certificate's RSA key in bits, if it has
     /// one.
     #[error(
-        "tls.key is damaged or of an unsupported type{}: supported types are RSA of 2048 to 4096 \
-         bits, P-256, P-384 and Ed25519. `openssl genpkey -algorithm EC -pkeyopt \
+        "tls.key is damaged or of an unsupported type{}: supported types are RSA of 2048 to 8192 \
+         bits, P-256, P-384, P-521 and Ed25519. `openssl genpkey -algorithm EC -pkeyopt \
          ec_paramgen_curve:P-256` creates such a key, which needs a new certificate",
         .0.map(|bits| format!(" (the certificate is for RSA of {bits} bits)")).unwrap_or_default()
     )]
     UnsupportedKeyType(Option<usize>),
-    /// The certificate's curve is supported, but the key cannot be read.
-    #[error(
-        "tls.key cannot be read as the certificate's EC key: it may lack its public half, as keys \
-         from Java's keytool do. `openssl ec -in KEY -out NEW` adds that, and the certificate stays \
-         valid"
-    )]
-    IncompleteEcKey,
     /// The key does not match the first certificate.
     #[error(
         "tls.cert and tls.key cannot be used together: the key does not match the first \
@@ -278,9 +266,9 @@ pub fn load_server_cert(tls: Option<&TlsPaths>) -> Result<Option<ServerCert>, Tl
         .and_then(|text| pem::parse_certificates(&text))
         .map_err(|error| file("tls.cert", &tls.cert, error))?;
     let leaf = x509_parser::parse_x509_certificate(&chain[0]);
-    let unreadable_key_error = match &leaf {
-        Ok((_, leaf)) => explain_unreadable_key(leaf),
-        Err(_) => TlsError::UnsupportedKeyType(None),
+    let rsa_bits = match leaf.as_ref().map(|(_, it)| it.public_key().parsed()) {
+        Ok(Ok(PublicKey::RSA(key))) => Some(key.key_size()),
+        _ => None,
     };
     // rustls may still accept a certificate that this parser cannot read.
     let leaf = leaf.ok().map(|(_, leaf)| {
@@ -301,7 +289,7 @@ pub fn load_server_cert(tls: Option<&TlsPaths>) -> Result<Option<ServerCert>, Tl
         .map_err(|error| file("tls.key", &tls.key, error))?;
     let config = server_config_builder()?.with_single_cert(chain, key);
     let mut config = config.map_err(|error| match error {
-        rustls::Error::General(_) => unreadable_key_error,
+        rustls::Error::General(_) => TlsError::UnsupportedKeyType(rsa_bits),
         rustls::Error::InconsistentKeys(_) => TlsError::KeyMismatch,
         error => TlsError::InvalidCertKeyPair(error),
     })?;
@@ -313,19 +301,6 @@ pub fn load_server_cert(tls: Option<&TlsPaths>) -> Result<Option<ServerCert>, Tl
         names: names.unwrap_or_default(),
         file_fingerprints,
     }))
-}
-
-/// Returns the likely reason why rustls cannot read the private key of `leaf`.
-fn explain_unreadable_key(leaf: &X509Certificate<'_>) -> TlsError {
-    let parameters = leaf.public_key().algorithm.parameters.as_ref();
-    let curve = parameters.and_then(|it| it.as_oid().ok());
-    match leaf.public_key().parsed() {
-        Ok(PublicKey::RSA(key)) => TlsError::UnsupportedKeyType(Some(key.key_size())),
-        _ if curve.is_some_and(|it| it == OID_EC_P256 || it == OID_NIST_EC_P384) => {
-            TlsError::IncompleteEcKey
-        }
-        _ => TlsError::UnsupportedKeyType(None),
-    }
 }
 
 /// Returns the cryptography for TLS.

@@ -4,8 +4,8 @@
 const CAUSES: [(&str, &str); 2] = [
     (
         "UnsupportedSignatureAlgorithm",
-        "its CA uses an unsupported signature, such as P-521, ECDSA with SHA-512, or SHA-1; use RSA or \
-         P-256 with SHA-256",
+        "its CA uses an unsupported signature, such as SHA-1 or secp256k1; use RSA or P-256 with \
+         SHA-256",
     ),
     (
         "Other(OtherError(CaUsedAsEndEntity",

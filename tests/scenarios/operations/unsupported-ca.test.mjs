@@ -16,15 +16,16 @@ async function startServer(defer, { curve = "P-256", digest = "sha256", isCa = f
     `-pkeyopt ec_paramgen_curve:P-256 -subj /CN=server -keyout key.pem -out cert.pem -CA ca.pem -CAkey ca.key -${digest} ` +
       `-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:${isCa}`,
   );
-  const server = createServer({ key: readFileSync(`${cwd}/key.pem`), cert: readFileSync(`${cwd}/cert.pem`) });
+  const [key, cert] = ["key", "cert"].map((name) => readFileSync(`${cwd}/${name}.pem`));
+  const server = createServer({ key, cert, ciphers: "DEFAULT:@SECLEVEL=0" });
   defer(() => server.close());
   await once(server.listen(0, "127.0.0.1"), "listening");
-  return { address: `127.0.0.1:${server.address().port}`, ca: `${cwd}/ca.pem` };
+  return { server, address: `127.0.0.1:${server.address().port}`, ca: `${cwd}/ca.pem` };
 }
 
 for (const [mistake, options, cause] of [
-  ["a CA with P-521", { curve: "P-521" }, /unsupported signature, such as P-521/],
-  ["a CA that signs with ECDSA and SHA-512", { digest: "sha512" }, /unsupported signature, such as P-521/],
+  ["a CA with secp256k1", { curve: "secp256k1" }, /unsupported signature, such as SHA-1 or secp256k1/],
+  ["a CA that signs with SHA-1", { digest: "sha1" }, /unsupported signature, such as SHA-1/],
   ["a server with a CA's certificate", { isCa: true }, /basicConstraints=CA:false/],
 ]) {
   check(`${mistake} is named as the cause`, async (defer) => {
@@ -40,5 +41,13 @@ for (const [mistake, options, cause] of [
     }
   });
 }
+
+check("a CA with P-521 and SHA-512 is trusted", async (defer) => {
+  const { server, address, ca } = await startServer(defer, { curve: "P-521", digest: "sha512" });
+  const paths = [];
+  server.on("request", ({ url }, response) => (paths.push(url), response.writeHead(404).end()));
+  await new Node(defer, `auth.jwt = { issuer = "https://${address}", audience = "shop", ca = "${ca}" }`).run(["doctor"]);
+  assert.equal(paths[0], "/.well-known/openid-configuration");
+});
 
 await runChecks();

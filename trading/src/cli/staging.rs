@@ -207,7 +207,7 @@ fn unmet_format(name: &str, value: &str) -> Option<&'static str> {
     let (is_valid, format) = match name.split_once('_')? {
         ("IBKR", "CLIENT_SECRET") => (
             IbkrCredentials::is_valid_private_key(value),
-            "an RSA private key of 2048 to 4096 bits in PEM format",
+            "an RSA private key of 2048 to 8192 bits in PEM format",
         ),
         ("IBKR", "IP") => (value.parse::<IpAddr>().is_ok(), "an IP address"),
         (_, "BASE_URL") => (value.parse().is_ok_and(is_http), "an http or https URL"),

@@ -56,7 +56,7 @@ impl IbkrCredentials {
 enum KeyError {
     #[error("secret: {0}")]
     InvalidPem(String),
-    #[error("secret is not an RSA key of 2048 to 4096 bits ({0})")]
+    #[error("secret is not an RSA key of 2048 to 8192 bits ({0})")]
     Unsupported(aws_lc_rs::error::KeyRejected),
     #[error("failed to sign the token request")]
     Signing,
