@@ -81,6 +81,17 @@ async function startApplication(defer, uri) {
   return { node, server, origin };
 }
 
+/** Returns the symbols in several rounds of the backend's quotes. */
+async function findQuotedSymbols(defer, node) {
+  const tail = node.spawn(["tail"]);
+  defer(() => tail.kill("SIGKILL"));
+  let text = "";
+  tail.stdout.on("data", (chunk) => (text += chunk));
+  const symbols = () => text.match(/(?<=quote:)[A-Z]+(?=\W)/g) ?? [];
+  await until("quotes are emitted", () => symbols().length >= 12, TIMEOUT_MS);
+  return [...new Set(symbols())].sort();
+}
+
 check("the page shows what the database holds after a killed primary and a restarted node", async (defer) => {
   const { members, uri } = await startReplicaSet();
   const db = (await MongoClient.connect(uri)).db();
@@ -96,6 +107,7 @@ check("the page shows what the database holds after a killed primary and a resta
     await submitLogin(early, "Sign up");
     await placeOrder(early, "buy", 10, "AAPL");
     await waitForDatabaseState([early], db, 1);
+    assert.deepEqual(await findQuotedSymbols(defer, node), ["AAPL", "MSFT", "NVDA"], "nobody watches TSLA");
 
     // The late page gets its session just before the primary dies, and subscribes while there is none.
     const json = await (await context.request.get(`${origin}/api/me`)).json();
