@@ -1,7 +1,7 @@
 // A hook learns which rooms are occupied, and who is in them.
 import assert from "node:assert/strict";
 import { check, runChecks, sleep, until } from "../../clients/lib/check.mjs";
-import { connectClient, reconnect, subscribe, takeOffline } from "../../clients/lib/clients.mjs";
+import { connectClient, reconnect, subscribe } from "../../clients/lib/clients.mjs";
 import { Node, startCluster } from "../../clients/lib/node.mjs";
 import { Backend, ROOM_EVENTS } from "../../clients/lib/reports.mjs";
 import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
@@ -157,7 +157,7 @@ check("an end that has waited for a quorum is reported by nodes that never saw t
   const ann = await enter(first, "ann", "quote:a");
   await waitFor("room-occupied quote:a");
   for (const node of others) await node.stop();
-  await takeOffline(first, ann);
+  await ann.emitWithAck("unsubscribe:quote", { id: "a" });
   await Promise.all(others.map(async (it) => (await it.start()).waitUntilReady()));
   await first.stop();
   await waitFor("room-empty quote:a");
