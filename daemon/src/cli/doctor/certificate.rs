@@ -102,7 +102,6 @@ fn check_tls_files(files: &TlsPaths, now: i64) -> Vec<Finding> {
                     "reissue the certificate with X.509 v3 extensions, such as subjectAltName"
                 }
                 TlsError::UnsupportedKeyType(_) => "generate a new key and a certificate for it",
-                TlsError::IncompleteEcKey => "replace tls.key with the converted key",
                 TlsError::UnusableFile { .. }
                 | TlsError::KeyMismatch
                 | TlsError::InvalidCertKeyPair(_) => {
