@@ -21,7 +21,7 @@ def run_on_bare_system(*args):
         for name in ["scenarios", "models"]:
             shutil.copytree(TESTS / name, tests / name)
         shutil.copy(TESTS.parent / "Cargo.toml", root)
-        for name in ["bash", "cc", "dirname", "find", "getconf", "grep", "ln", "mkdir", "sed", "sort", "tr", "uname"]:
+        for name in "awk bash cc dirname find getconf grep ln mkdir sed sort tr uname".split():
             (programs / name).symlink_to(shutil.which(name))
         (programs / "cargo").write_text(f'#!/bin/sh\necho "$*" >>"{calls}"\n')
         (programs / "cargo").chmod(0o755)
