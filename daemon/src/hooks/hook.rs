@@ -13,6 +13,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use tidings_common::{
     clock::now_ms,
     memory::{MemoryCharge, MemoryUse},
+    random,
 };
 use tidings_config as config;
 use tidings_config::HookEvent;
@@ -157,7 +158,11 @@ impl Hook {
             queue: Mutex::new(HookEventQueue::new(settings.ordered)),
             batching: Mutex::new(AdaptiveBatching::new(settings.timeout, Instant::now())),
             queue_changed_notify: Notify::new(),
-            ledger: Mutex::new(Ledger::new(settings.url.expose(), &settings.namespace)),
+            ledger: Mutex::new(Ledger::new(
+                settings.url.expose(),
+                &settings.namespace,
+                random::bytes(),
+            )),
             rows_changed_notify: Notify::new(),
             row_write_waiters: Mutex::default(),
             row_write_turn: tokio::sync::Mutex::default(),

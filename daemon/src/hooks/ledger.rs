@@ -44,7 +44,7 @@ const MAX_BUSY_RECORDS: usize = 1000;
 const MAX_STALLED_RECORDS: usize = if cfg!(test) { 20 } else { 100_000 };
 
 /// Typical memory of a record.
-const RECORD_BYTES: usize = 350;
+const RECORD_BYTES: usize = 380;
 
 /// Something whose presence a hook follows.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -111,6 +111,8 @@ struct Record {
     scheduled_at: Option<Instant>,
     /// Identifies the content of the record's row in the store.
     stored_version: Option<u64>,
+    /// The key of a room's row, from its first write on.
+    row_key: Option<Box<[u8]>>,
 }
 
 impl Question {
@@ -177,7 +179,8 @@ impl Record {
 }
 
 impl Ledger {
-    pub(super) fn new(hook_url: &str, namespace: &str) -> Self {
+    /// `row_prefix` must be random.
+    pub(super) fn new(hook_url: &str, namespace: &str, row_prefix: [u8; 8]) -> Self {
         Self {
             records: BTreeMap::new(),
             due: BTreeSet::new(),
@@ -188,7 +191,7 @@ impl Ledger {
             unsettled_count: 0,
             has_last_report_failed: false,
             dropped_count: 0,
-            rows: Rows::new(hook_url, namespace),
+            rows: Rows::new(hook_url, namespace, row_prefix),
         }
     }
 
@@ -418,6 +421,7 @@ impl Ledger {
                 retry_at: now,
                 scheduled_at: None,
                 stored_version: None,
+                row_key: None,
             };
             self.unsettled_count += usize::from(!is_certain);
             self.records.insert(fact.clone(), record);

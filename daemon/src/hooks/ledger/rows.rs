@@ -4,7 +4,6 @@
 use std::{sync::Arc, time::Instant};
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use tidings_dataplane::room_index::{SocketEntry, SocketPhase};
 use tidings_storage::ConnectionRecord;
 
@@ -14,6 +13,9 @@ use super::{Fact, Holder, Ledger, RESTART_GRACE_PERIOD, Record};
 pub(in crate::hooks) struct Rows {
     hook_url: String,
     namespace: Arc<str>,
+    /// Tells the keys of this ledger's room rows from those of other hooks and earlier runs.
+    key_prefix: [u8; 8],
+    last_row_number: u64,
     /// Whether no other node reports, so that what this one has told the hook holds after a restart.
     pub(in crate::hooks) is_standalone: bool,
     /// Whether a peer has taken over, so that a restart needs no rows.
@@ -30,7 +32,7 @@ pub(in crate::hooks) struct SocketRow {
     pub(in crate::hooks) seq: u64,
 }
 
-/// The value of the row of a room, or of a user in it. Its key is a digest of the names.
+/// The value of the row of a room, or of a user in it. Its key says nothing about it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::hooks) struct RoomRow {
     pub(in crate::hooks) namespace: Arc<str>,
@@ -69,10 +71,12 @@ impl SocketRow {
 }
 
 impl Rows {
-    pub(super) fn new(hook_url: &str, namespace: &str) -> Self {
+    pub(super) fn new(hook_url: &str, namespace: &str, key_prefix: [u8; 8]) -> Self {
         Self {
             hook_url: hook_url.to_owned(),
             namespace: namespace.into(),
+            key_prefix,
+            last_row_number: 0,
             is_standalone: false,
             is_handed_over: false,
             changes: Vec::new(),
@@ -104,31 +108,44 @@ impl Rows {
                 (key, serde_json::to_vec(&row))
             }
             Fact::Room(room, user) => {
-                let names = serde_json::to_vec(&(&namespace, room, user)).unwrap_or_default();
+                let key = record.row_key.get_or_insert_with(|| self.next_key());
                 let row = RoomRow {
                     namespace,
                     room: room.clone(),
                     user: user.clone(),
                     is_confirmed,
                 };
-                (Sha256::digest(names).to_vec(), serde_json::to_vec(&row))
+                (key.to_vec(), serde_json::to_vec(&row))
             }
         };
         self.changes.push((key, version.and(value.ok())));
+    }
+
+    /// Consecutive keys share the store's pages, so a burst rewrites few of them.
+    fn next_key(&mut self) -> Box<[u8]> {
+        self.last_row_number += 1;
+        [self.key_prefix, self.last_row_number.to_be_bytes()]
+            .concat()
+            .into()
     }
 }
 
 impl Ledger {
     /// Restores a row of the previous run.
-    pub(in crate::hooks) fn restore_room(&mut self, row: RoomRow, now: Instant) {
+    pub(in crate::hooks) fn restore_room(&mut self, key: &[u8], row: RoomRow, now: Instant) {
         let is_certain = row.is_confirmed && self.rows.is_standalone;
+        let mut replaced_key = None;
         self.upsert(&Fact::Room(row.room, row.user), now, |record| {
+            replaced_key = record.row_key.replace(key.into());
             (record.is_told_present, record.is_certain) = (true, is_certain);
             record.stored_version = Some(row.is_confirmed.into());
             if !record.is_present() {
                 record.effective_at = now + RESTART_GRACE_PERIOD;
             }
         });
+        // A client may have returned first.
+        let deletion = replaced_key.map(|key| (key.into(), None));
+        self.rows.changes.extend(deletion);
     }
 
     /// Restores a socket of the previous run. Its row may be that of another URL.

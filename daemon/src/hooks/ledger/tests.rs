@@ -4,7 +4,7 @@ use tidings_dataplane::room_index::{EntryChange, EntryStatus, PresenceEntry, Soc
 use super::*;
 
 fn ledger(role: Role) -> Ledger {
-    let mut ledger = Ledger::new("http://hook", "/");
+    let mut ledger = Ledger::new("http://hook", "/", [0; 8]);
     ledger.set_role(role);
     ledger
 }
@@ -164,4 +164,18 @@ fn ends_are_dropped_beyond_the_limit_only_while_reports_stall() {
         }
         assert_eq!(ledger.dropped_count, dropped_count);
     }
+}
+
+#[test]
+fn restored_row_replaces_the_row_of_a_client_that_returned_first() {
+    let (fact, now) = (Fact::Room("a".into(), None), Instant::now());
+    let [mut before, mut after] = [1, 2].map(|run| Ledger::new("http://hook", "/", [run; 8]));
+    before.count_node(&fact, true, now);
+    after.count_node(&fact, true, now);
+    let (old_key, value) = before.rows.changes.pop().unwrap();
+    let (new_key, _) = after.rows.changes.pop().unwrap();
+    let row = serde_json::from_slice(&value.unwrap()).unwrap();
+    after.restore_room(&old_key, row, now);
+    after.delete_rows();
+    assert_eq!(after.rows.changes, [(new_key, None), (old_key, None)]);
 }

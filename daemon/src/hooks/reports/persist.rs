@@ -64,7 +64,8 @@ impl Hooks {
                     if let Some(channel) =
                         routes.find_room(&row.namespace, &row.room, row.user.is_some())
                     {
-                        self.hooks[channel.hook].update_ledger(|it| it.restore_room(row, now));
+                        self.hooks[channel.hook]
+                            .update_ledger(|it| it.restore_room(&stored.0, row, now));
                         is_kept = true;
                     }
                 }
