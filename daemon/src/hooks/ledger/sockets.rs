@@ -112,6 +112,17 @@ impl Ledger {
         grace_period: Duration,
         now: Instant,
     ) -> bool {
+        // Nobody asks this node while the socket's own node still answers for it. After a restart, that
+        // node asks too, and the two would otherwise wait for each other.
+        let record = self.records.get(&Fact::Socket(entry.id.clone()));
+        if record.is_some_and(Record::is_leaving)
+            && let Some((known, Holder::Peer(_))) = self.socket(&entry.id)
+            && known.seq == entry.seq
+        {
+            let (entry, holder) = (known.clone(), Holder::Gone);
+            self.put_socket(TrackedSocket { entry, holder }, grace_period, now);
+            return false;
+        }
         match self.records.get(&Fact::Socket(entry.id.clone())) {
             Some(
                 record @ Record {
