@@ -33,7 +33,7 @@ pub struct RoomIndex {
     pub(crate) latest_values: LatestValues,
     deleted_values: deleted_values::DeletedValues,
     pub(crate) namespaces: Namespaces,
-    /// What is present at each node.
+    /// The presence entries of all nodes.
     pub presence: Presence,
 }
 

@@ -1,6 +1,6 @@
 //! PURE: chooses the node that reports rooms, and the sockets of nodes that are gone.
 //!
-//! It is the one that has been there longest, so a node that joins takes over nothing. Two nodes can
+//! The reporter is the longest-serving node, so a node that joins takes over nothing. Two nodes can
 //! both report while they are apart, and a dead one may have told a hook anything. The reports on
 //! rooms therefore repeat after each failure, and after each return from one.
 

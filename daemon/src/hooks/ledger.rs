@@ -100,7 +100,7 @@ struct Record {
     socket: Option<Box<TrackedSocket>>,
     /// When the fact began to hold, or when the grace period of its absence ends.
     effective_at: Instant,
-    /// What the hook was last told.
+    /// Whether the last report to the hook said that the fact holds.
     is_told_present: bool,
     /// Whether the hook believes that, or will if the attempt in flight succeeds.
     is_certain: bool,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tidings_common::small_map::SmallMap;
 
-/// What a socket tells the other members of a room about itself.
+/// The state that a socket shows to the other members of a room.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberState {
     pub(crate) json: Arc<str>,

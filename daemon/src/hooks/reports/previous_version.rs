@@ -29,7 +29,7 @@ const ADOPT_DISCONNECTS_QUERY_NAME: &str = "hooks:adopt";
 /// A namespace and a user id.
 type NamespacedUser = (Arc<str>, Arc<str>);
 
-/// What the previous version's nodes have of some sockets and their users.
+/// The queried sockets and users that are connected to nodes of the previous version.
 #[derive(Default)]
 pub(super) struct PreviousVersionPeers {
     sockets: HashSet<Arc<str>>,

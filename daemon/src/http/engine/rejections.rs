@@ -1,4 +1,4 @@
-//! What a rejected Engine.IO request gets, and what the operator learns about it.
+//! Builds the response to a rejected Engine.IO request, and logs its cause.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::{
 /// `Retry-After` for clients of a node that is full or draining.
 const UNAVAILABLE_RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// What is needed to reject a request that has been consumed.
+/// The parts of a request that its rejection needs after the handler has consumed it.
 pub(super) struct RejectableRequest<'a> {
     pub(super) node: &'a Node,
     pub(super) client: &'a ClientInfo,

@@ -76,7 +76,7 @@ pub struct ReporterEntry {
     pub run: u64,
 }
 
-/// What has happened to an entry at one node.
+/// A change of an entry at one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryStatus {
     /// The node has added or replaced it.
@@ -94,7 +94,7 @@ pub struct EntryChange {
     pub peer: Option<Arc<str>>,
     /// The entry, with its last value.
     pub entry: PresenceEntry,
-    /// What has happened to it.
+    /// The kind of change.
     pub status: EntryStatus,
 }
 
