@@ -114,6 +114,7 @@ impl Hooks {
         let answers = match inquiry {
             Inquiry::Reunion(Reunion { abandoned_run }) => {
                 self.doubt_rooms();
+                self.republish_ended_sockets();
                 if abandoned_run == Some(reports.presence().boot_id) {
                     // The delay lets the sender's disconnects arrive first.
                     *reports.announce_sockets_at.lock() = Some(now + LEAVE_GRACE_PERIOD);

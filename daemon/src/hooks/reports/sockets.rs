@@ -13,7 +13,7 @@ use tidings_protocol::reason::Reason;
 use crate::hooks::{
     Hook, HookResult, Hooks, QueuedEvent,
     hook::user_ordering_key,
-    ledger::{Holder, Ledger},
+    ledger::{Holder, Ledger, Question},
 };
 
 impl Hooks {
@@ -95,6 +95,24 @@ impl Hooks {
                 .hub
                 .call_for_each_socket(namespace.into(), announce)
                 .await;
+        }
+    }
+
+    /// Tells the peers again of the ends that this node has yet to report. The presence log drops a
+    /// withdrawal while no peer is alive.
+    pub(super) fn republish_ended_sockets(&self) {
+        let presence = self.reports.presence();
+        for hook in self.iter() {
+            // The lock keeps a socket from recovering between the two changes.
+            let ledger = hook.ledger.lock();
+            for question in ledger.list_for_handover() {
+                if let Question::Socket(entry) = question
+                    && let Some((_, Holder::Local(_))) = ledger.socket(&entry.id)
+                {
+                    presence.publish(PresenceEntry::Socket(entry.clone()));
+                    presence.withdraw(PresenceEntry::Socket(entry));
+                }
+            }
         }
     }
 
