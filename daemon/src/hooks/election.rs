@@ -40,16 +40,21 @@ struct LostNode {
 
 impl Election {
     pub(super) fn reporter(&self) -> Option<&Arc<str>> {
-        let candidates = self.candidates.iter();
+        self.longest_serving(|_| true)
+    }
+
+    /// Returns the node that reports once `node` has left.
+    pub(super) fn reporter_without(&self, node: &str) -> Option<&Arc<str>> {
+        self.longest_serving(|name| name != node)
+    }
+
+    fn longest_serving(&self, is_eligible: impl Fn(&str) -> bool) -> Option<&Arc<str>> {
+        let candidates = self.candidates.iter().filter(|(name, _)| is_eligible(name));
         Some(candidates.min_by_key(|(name, it)| (it.rank, *name))?.0)
     }
 
     pub(super) fn is_candidate(&self, node: &str) -> bool {
         self.candidates.contains_key(node)
-    }
-
-    pub(super) fn has_candidate_other_than(&self, node: &str) -> bool {
-        self.candidates.keys().any(|it| **it != *node)
     }
 
     /// Returns the rank for a node that joins now.

@@ -5,6 +5,7 @@
 //! ask the reporter whether it has. So any node can take over, and nothing queues up while a hook is
 //! down.
 
+mod handover;
 mod rows;
 mod sockets;
 
@@ -115,6 +116,19 @@ struct Record {
     row_key: Option<Box<[u8]>>,
 }
 
+impl Fact {
+    fn room_question(&self, is_present: bool) -> Option<Question> {
+        let Self::Room(room, user) = self.clone() else {
+            return None;
+        };
+        Some(Question::Room {
+            room,
+            user,
+            is_present,
+        })
+    }
+}
+
 impl Question {
     pub(super) fn fact(&self) -> Fact {
         match self {
@@ -146,14 +160,10 @@ impl Record {
     }
 
     fn question(&self, fact: &Fact) -> Option<Question> {
-        Some(match fact {
-            Fact::Room(room, user) => Question::Room {
-                room: room.clone(),
-                user: user.clone(),
-                is_present: self.is_present(),
-            },
-            Fact::Socket(_) => Question::Socket(self.socket.as_ref()?.entry.clone()),
-        })
+        match &self.socket {
+            Some(socket) => Some(Question::Socket(socket.entry.clone())),
+            None => fact.room_question(self.is_present()),
+        }
     }
 
     fn set_node_count(&mut self, node_count: u32, now: Instant) {
@@ -342,23 +352,6 @@ impl Ledger {
         self.role == Role::Reporter
             && record.is_settled()
             && record.is_present() == question.is_present()
-    }
-
-    /// Returns what a peer must know before this node stops. The rest it has seen for itself.
-    pub(super) fn list_for_handover(&self) -> Vec<Question> {
-        let is_owed = |record: &Record| match &record.socket {
-            Some(socket) => record.is_leaving() && !matches!(socket.holder, Holder::Peer(_)),
-            None => !record.is_certain || record.is_arriving(),
-        };
-        let owed = self.records.iter().filter(|(_, record)| is_owed(record));
-        owed.filter_map(|(fact, it)| it.question(fact)).collect()
-    }
-
-    /// Returns the ends that the hook has yet to be told, which a peer that has just started has not seen.
-    pub(super) fn list_unreported_ends(&self) -> Vec<Question> {
-        let rooms = self.records.iter().filter(|(_, it)| it.socket.is_none());
-        let ends = rooms.filter(|(_, it)| it.is_certain && it.is_leaving());
-        ends.filter_map(|(fact, it)| it.question(fact)).collect()
     }
 
     /// Returns the rooms after `after` that the hook was last told are occupied. A report follows for

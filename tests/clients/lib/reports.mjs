@@ -21,9 +21,9 @@ export class Backend {
 
   /** Starts the server. `config` then has the hook's settings. */
   async start(defer, events = ["connect", "disconnect", ...ROOM_EVENTS]) {
-    const url = await serveJson(defer, (_, body) => {
+    const url = await serveJson(defer, async (_, body) => {
       if (this.status === 200) for (const event of JSON.parse(body).events) this.#apply(event);
-      return [this.status, this.respond?.(body) ?? allowAll(body)];
+      return [this.status, (await this.respond?.(body)) ?? allowAll(body)];
     });
     this.config = `hooks = [{ url = "${url}", events = ${JSON.stringify(events)}, secret = "the secret of a hook in a test" }]\n`;
     return this;

@@ -86,6 +86,41 @@ for (const size of [1, 3]) {
   });
 }
 
+check("a reporter that stops right after a delayed report leaves nothing to repeat", async (defer) => {
+  const { backend, nodes, waitFor } = await start(defer, 3, pairOf("quote"));
+  // The node that has run longest reports.
+  for (const node of nodes.slice(1)) await node.restart();
+  await waitUntilSettled(nodes);
+  // The followers' questions fail meanwhile, and become rarer.
+  backend.status = 503;
+  await enter(nodes[2], "ann", "quote:a");
+  await sleep(3500);
+  backend.status = 200;
+  await waitFor("room-occupied quote:a");
+  await nodes[0].stop();
+  const bob = await enter(nodes[2], "bob", "quote:b");
+  await waitFor("room-occupied quote:b");
+  bob.close();
+  await waitFor("room-empty quote:b");
+  assert.deepEqual(backend.lines, ["room-occupied quote:a", "room-occupied quote:b", "room-empty quote:b"]);
+});
+
+check("peers report the end of a socket that they never saw, if its node dies after their return", async (defer) => {
+  const { backend, nodes: [first, ...others], waitFor } = await start(defer, 3, ["connect", "disconnect"]);
+  for (const node of others) await node.stop();
+  const ann = await connectClient(first, hs256({ sub: "ann" }));
+  await waitFor("connect ann");
+  backend.status = 503;
+  ann.close();
+  const attempted = Promise.withResolvers();
+  backend.respond = attempted.resolve;
+  await Promise.all(others.map(async (it) => (await it.start()).waitUntilReady()));
+  await attempted.promise;
+  await first.stop("SIGKILL");
+  backend.status = 200;
+  await waitFor("disconnect ann false");
+});
+
 check("a single node reports the rooms that its crash has emptied", async (defer) => {
   const { backend, nodes: [node], waitFor } = await start(defer, 1, [...pairOf("quote"), ...pairOf("online")]);
   await enter(node, null, "quote:of-a-guest");

@@ -34,18 +34,21 @@ fn report_due(ledger: &mut Ledger, now: Instant) -> Vec<(Fact, bool)> {
     due.iter().map(|it| (it.fact(), it.is_present())).collect()
 }
 
-fn socket_change(peer: &str, seq: u64, status: EntryStatus) -> EntryChange {
-    let entry = SocketEntry {
+fn socket_entry(seq: u64) -> SocketEntry {
+    SocketEntry {
         namespace: "/".into(),
         hook: 0,
         id: "s".into(),
         user: Some("ann".into()),
         seq,
         phase: SocketPhase::Connected,
-    };
+    }
+}
+
+fn socket_change(peer: &str, seq: u64, status: EntryStatus) -> EntryChange {
     EntryChange {
         peer: Some(peer.into()),
-        entry: PresenceEntry::Socket(Arc::new(entry)),
+        entry: PresenceEntry::Socket(Arc::new(socket_entry(seq))),
         status,
     }
 }
@@ -152,6 +155,46 @@ fn only_the_latest_connection_of_a_socket_ends_it() {
 
     ledger.take_due(now + SETTLED_ABSENCE_TTL);
     assert!(ledger.records.is_empty() && ledger.sockets_by_user.is_empty());
+}
+
+#[test]
+fn reporter_takes_on_the_end_that_a_restarted_node_asks_about() {
+    let (mut ledger, now) = (ledger(Role::Reporter), Instant::now());
+    let entry = Arc::new(SocketEntry {
+        phase: SocketPhase::Closed("transport close".into()),
+        ..socket_entry(1)
+    });
+    ledger.set_socket(entry.clone(), Holder::Peer("a".into()), now);
+    assert!(!ledger.answer(&Question::Socket(entry.clone()), false, now));
+    assert_eq!(ledger.socket(&entry.id), Some((&entry, &Holder::Gone)));
+}
+
+#[test]
+fn successor_reports_only_what_the_reporter_has_not() {
+    let [mut reporter, mut successor] = [Role::Reporter, Role::Follower].map(ledger);
+    let now = Instant::now();
+    for name in ["reported", "emptied"] {
+        reporter.count_node(&room(name), true, now);
+    }
+    report_due(&mut reporter, now);
+    reporter.count_node(&room("emptied"), false, now);
+    reporter.count_node(&room("new"), true, now);
+    for name in ["reported", "new"] {
+        successor.count_node(&room(name), true, now);
+    }
+
+    let (asked, beliefs) = (begin_due(&mut successor, now), reporter.list_beliefs());
+    let accept_all = |it: &mut Ledger| beliefs.iter().all(|belief| it.accept_belief(belief, now));
+    assert!(!accept_all(&mut successor));
+    for question in asked {
+        successor.finish(&question.fact(), false, now);
+    }
+    assert!(accept_all(&mut successor));
+    successor.set_role(Role::Reporter);
+    assert_eq!(
+        report_due(&mut successor, now + LEAVE_GRACE_PERIOD),
+        [(room("new"), true), (room("emptied"), false)]
+    );
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Passes a draining node's duties to a peer, since the node may never restart.
 //!
-//! The peers have seen the same changes. They lack only what this node has restored from its store,
-//! what it has failed to report, and the ends from before their own start.
+//! The peers have seen the same changes. They lack only which of them this node has reported, what it
+//! has restored from its store, and the ends from before their own start.
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -20,7 +20,7 @@ const MAX_QUESTIONS_PER_REQUEST: usize = 1000;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Time in which peers ask about the last reports, so that they need not repeat them.
+/// Time in which peers ask about the last disconnects, so that they need not repeat them.
 const LINGER_TIME: Duration = Duration::from_millis(400);
 
 impl Hooks {
@@ -64,7 +64,7 @@ impl Hooks {
         let count =
             |of: fn(&Ledger) -> usize| self.iter().map(|it| of(&it.ledger.lock())).sum::<usize>();
         // If no peer has such hooks, this node reports what becomes due meanwhile.
-        while !reports.election.lock().has_candidate_other_than(name) {
+        while reports.election.lock().reporter_without(name).is_none() {
             if count(Ledger::unsettled_count) == 0 || relay.peers.live_peer_names().is_empty() {
                 return false;
             }
@@ -80,6 +80,10 @@ impl Hooks {
             .lock()
             .reporter()
             .is_some_and(|it| **it == *name);
+        let successor = reports.election.lock().reporter_without(name).cloned();
+        if was_reporter && let Some(successor) = successor {
+            self.send_beliefs(relay, &successor).await;
+        }
         let offer = ReporterEntry { rank: 0, run: 0 };
         reports.presence().withdraw(PresenceEntry::Reporter(offer));
         loop {
@@ -95,6 +99,32 @@ impl Hooks {
                 return true;
             }
             sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Tells the successor what has been reported. It repeats the reports that it has not learned of.
+    async fn send_beliefs(&self, relay: &ClusterRelay, successor: &str) {
+        for hook in self.iter() {
+            let mut pending = hook.ledger.lock().list_beliefs();
+            while !pending.is_empty() {
+                let page =
+                    pending.split_off(pending.len().saturating_sub(MAX_QUESTIONS_PER_REQUEST));
+                let inquiry = Inquiry::Beliefs {
+                    namespace: hook.settings().namespace.clone(),
+                    beliefs: page.clone(),
+                };
+                let Some(answers) = send_inquiry(relay, successor, &inquiry).await else {
+                    return;
+                };
+                if answers.contains(&false) {
+                    sleep(POLL_INTERVAL).await;
+                }
+                let refused = page
+                    .into_iter()
+                    .zip(answers)
+                    .filter(|(_, is_taken)| !is_taken);
+                pending.extend(refused.map(|(belief, _)| belief));
+            }
         }
     }
 

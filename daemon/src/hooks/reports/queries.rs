@@ -26,6 +26,12 @@ pub(super) enum Inquiry {
         questions: Vec<Question>,
         is_handover: bool,
     },
+    /// What the hook believes, from a reporter that is about to stop. The response says for each
+    /// belief whether it was taken.
+    Beliefs {
+        namespace: String,
+        beliefs: Vec<Question>,
+    },
     Reunion(Reunion),
 }
 
@@ -136,6 +142,13 @@ impl Hooks {
                     })
                 };
                 questions.iter().map(answer).collect()
+            }
+            Inquiry::Beliefs { namespace, beliefs } => {
+                let accept = |belief| {
+                    let hook = self.hook_for_question(&namespace, belief);
+                    hook.is_none_or(|it| it.update_ledger(|it| it.accept_belief(belief, now)))
+                };
+                beliefs.iter().map(accept).collect()
             }
         };
         reports.wake();

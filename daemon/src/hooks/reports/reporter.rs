@@ -180,6 +180,9 @@ impl Reporter<'_> {
                     if must_repeat {
                         self.hooks.doubt_rooms();
                     }
+                    if change.status == EntryStatus::Published {
+                        self.hooks.republish_ended_sockets();
+                    }
                 }
                 PresenceEntry::Socket(entry) => {
                     let Some(index) = reports.routes.find_socket(entry) else {

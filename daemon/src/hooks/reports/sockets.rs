@@ -98,8 +98,8 @@ impl Hooks {
         }
     }
 
-    /// Tells the peers again of the ends that this node has yet to report. The presence log drops a
-    /// withdrawal while no peer is alive.
+    /// Tells the peers again of the ends that this node has yet to report. A peer that was away, or
+    /// took this node for dead, has missed them: the presence log keeps withdrawals only for live peers.
     pub(super) fn republish_ended_sockets(&self) {
         let presence = self.reports.presence();
         for hook in self.iter() {
