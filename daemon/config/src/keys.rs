@@ -242,7 +242,7 @@ settings! {
         /// non-root users get ~/.local/share/tidings instead.
         data_dir: PathBuf = PathBuf::from("/var/lib/tidings"), DIR_PATH_TYPE;
         /// Number of threads that serve client connections, at most 64. 0 means one per CPU core,
-        /// but no more than one per 32 MiB of limits.memory.
+        /// but no more than one per 32 MiB of limits.memory or per 128 clients.
         shards: usize = 0, NON_NEGATIVE_INTEGER_TYPE;
     }
 

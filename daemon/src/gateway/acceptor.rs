@@ -1,5 +1,4 @@
-//! Accepts TCP connections and hands each to the least loaded shard, preferring shards that serve a
-//! linked server.
+//! Accepts TCP connections and hands each to a shard.
 //!
 //! The acceptor is a dedicated thread rather than a task. Streams reach their shard without being
 //! registered with another runtime first, and during a reconnect storm the kernel's backlog is
@@ -18,7 +17,7 @@ use rustix::{
     io::fcntl_dupfd_cloexec,
 };
 use tidings_common::open_files::{FileUse, open_file_limit};
-use tidings_dataplane::shard::command::{Command, ListenerKind};
+use tidings_dataplane::shard::command::{Command, ListenerKind, ShardHandle};
 use tidings_util::{os, vital};
 use tokio::sync::mpsc::error::TrySendError;
 
@@ -151,8 +150,7 @@ impl Acceptor {
 
     fn dispatch_to_shards(&mut self) {
         while let Some((stream, peer, kind)) = self.undispatched_streams.pop_front() {
-            let shards = &self.node.shards;
-            let Some(shard) = shards.iter().min_by_key(|shard| shard.load_score()) else {
+            let Some(shard) = ShardHandle::choose(&self.node.shards) else {
                 return;
             };
             // Count the stream here, because a whole burst is dispatched before the shard sees any

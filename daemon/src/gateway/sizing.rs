@@ -18,6 +18,10 @@ const BUDGET_BYTES_PER_SHARD: usize = 32 << 20;
 /// Number of shards that any budget allows.
 const MIN_SHARDS_BY_MEMORY: usize = 2;
 
+/// Number of clients that an automatic shard takes before the next is used, since an event wakes each
+/// shard that has a recipient. A broadcast to this many takes about a millisecond.
+const MIN_CLIENTS_PER_SHARD: usize = 128;
+
 /// Number of files that a shard's runtime holds.
 const FILES_PER_SHARD: u64 = 4;
 
@@ -52,7 +56,12 @@ pub(super) fn create_shard_handles(
         let reserved = reserved_files(count);
         return Err(StartError::OpenFileLimitTooLow { limit, reserved });
     }
-    let (shards, mailboxes): (Vec<_>, Vec<_>) = (0..count).map(|_| ShardHandle::new()).unzip();
+    let min_client_count = match configured {
+        0 => MIN_CLIENTS_PER_SHARD,
+        _ => 0,
+    };
+    let handles = (0..count).map(|_| ShardHandle::new(min_client_count));
+    let (shards, mailboxes): (Vec<_>, Vec<_>) = handles.unzip();
     Ok((shards.into(), mailboxes))
 }
 

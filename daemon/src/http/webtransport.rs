@@ -286,10 +286,7 @@ async fn establish_websocket_bridge(
         }
     };
     let (mut websocket, stream) = create_socket_pair()?;
-    let shards = node.shards.iter();
-    let shard = shards
-        .min_by_key(|shard| shard.open_stream_count())
-        .ok_or(SessionError::Closed)?;
+    let shard = ShardHandle::choose(&node.shards).ok_or(SessionError::Closed)?;
     let accept = Command::ServeAcceptedStream(stream, address, ListenerKind::Quic);
     let mailbox_permit = shard
         .mailbox

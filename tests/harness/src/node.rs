@@ -81,6 +81,8 @@ impl NodeBuilder {
         };
         let data = node.dir.path().join("data");
         node.with_setting("node.data_dir", data.to_str().expect("a path in UTF-8"))
+            // Automatic shards would put a test's few clients on one.
+            .with_setting("node.shards", 2)
             .with_setting("listen.public", port::free_loopback_address())
             .with_setting("listen.private", port::free_loopback_address())
             .with_setting("limits.connections_per_minute_per_ip", 0)

@@ -27,6 +27,20 @@ check("the budget bounds the automatic shards, and a configured number stands wi
   }
 });
 
+check("automatic shards take 128 clients each, and then the same number", async (defer) => {
+  const node = await startNode(defer, `${OPEN}limits.memory = "96MiB"`, { env });
+  // A shard can briefly count a new client twice.
+  for (const [added, expected] of [[100, [100, 0, 0]], [100, [128, 72, 0]], [250, [150, 150, 150]]]) {
+    for (let count = 0; count < added; count++) await connectClient(node, {});
+    let counts;
+    const matches = async () => {
+      counts = (await shardsOf(node)).map((it) => it.connections);
+      return counts.every((count, index) => Math.abs(count - expected[index]) <= 2);
+    };
+    await until(() => `the shards have about ${expected}, not ${counts}`, matches);
+  }
+});
+
 check("an emit to one client wakes one shard, whatever the room's name", async (defer) => {
   const node = await startNode(defer, `${OPEN}node.shards = 16`, { env });
   const [socket] = await connectMany(node, 1);

@@ -35,7 +35,7 @@ use super::{CloseReason, HANDSHAKE_TIMEOUT, PING_INTERVAL, READ_BUFFER_BYTES};
 use crate::{
     hub::LocalNode,
     shard::{
-        command::{Command, ListenerKind},
+        command::{Command, ListenerKind, ShardHandle},
         metrics::OpenStreamGuard,
     },
     transport::websocket::create_socket_pair,
@@ -195,13 +195,13 @@ impl Drop for StreamTable {
     }
 }
 
-/// Gives one end of a socket pair to the least loaded shard, and returns the other. Returns `None`
+/// Gives one end of a socket pair to a shard, and returns the other. Returns `None`
 /// if the node is out of file descriptors.
 async fn connect_to_shard(
     node: &LocalNode,
     peer: SocketAddr,
 ) -> Option<(UnixStream, OpenStreamGuard)> {
-    let shard = node.shards.iter().min_by_key(|shard| shard.load_score())?;
+    let shard = ShardHandle::choose(&node.shards)?;
     let mailbox_permit = shard.mailbox.reserve().await.ok()?;
     let (socket, stream) = create_socket_pair().ok()?;
     // The shard decrements this for its own end of the pair.
