@@ -1,6 +1,6 @@
 //! Tests of a single node's history after a power failure (rule *salvage*).
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, process::Command};
 
 use serde_json::{Value, json};
 use tidings_harness::{NodeBuilder, RunningNode};
@@ -49,6 +49,16 @@ fn segments(node: &RunningNode) -> impl Iterator<Item = PathBuf> {
         .flatten()
         .map(|it| it.path())
         .filter(|it| it.extension().is_none())
+}
+
+/// Runs a shell command beside the data directory, between a clean stop and a start.
+async fn run_while_stopped(node: &mut RunningNode, command: &str) {
+    assert!(node.terminate_and_wait().await.success());
+    let mut shell = Command::new("sh");
+    let shell = shell.args(["-c", command]);
+    let status = shell.current_dir(node.data_dir().join("..")).status();
+    assert!(status.expect("a shell").success(), "{command}");
+    node.start_again().await;
 }
 
 async fn start_node() -> RunningNode {
@@ -155,6 +165,31 @@ async fn only_reads_across_the_cut_are_incomplete() {
         for text in texts {
             assert_eq!(client.expect_event("note").await.args[0], *text);
         }
+    }
+}
+
+#[tokio::test]
+async fn restored_copy_of_a_stopped_node_reports_the_later_events_as_missing() {
+    for restore in [
+        "rm -r data && cp -r copy data",
+        "mv data replaced && mv copy data",
+        "rm -r data/store/history data/store/sled && cp -a copy/. data",
+    ] {
+        let mut node = start_node().await;
+        let session = node.create_session("ann").await;
+        let mut client = node.connect_client(&session).await;
+        client.subscribe("chat", json!({"id": "x"})).await;
+        say(&node, "x", "old").await;
+        client.expect_event("note").await;
+        let token = client.drop_connection();
+        run_while_stopped(&mut node, "cp -a data copy").await;
+        say(&node, "x", "lost").await;
+        assert_eq!(read(&node, "x", "").await, json!([["old", "lost"], true]));
+        run_while_stopped(&mut node, restore).await;
+        say(&node, "x", "new").await;
+
+        assert!(!node.reconnect_client(&session, &token).await.is_recovered());
+        assert_eq!(read(&node, "x", "").await, json!([["old", "new"], false]));
     }
 }
 
