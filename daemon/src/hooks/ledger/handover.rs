@@ -2,26 +2,43 @@
 
 use std::time::Instant;
 
-use super::{Holder, Ledger, Question, Record, Role};
+use tidings_dataplane::room_index::LEAVE_GRACE_PERIOD;
+
+use super::{Fact, Holder, Ledger, Question, Record, Role};
 
 impl Ledger {
-    /// Returns what the hook is known to believe of rooms, for the next reporter.
-    pub(in crate::hooks) fn list_beliefs(&self) -> Vec<Question> {
-        let records = self.records.iter();
-        let known = records.filter(|(_, it)| it.is_certain && !it.is_busy);
-        let beliefs = known.map_while(|(fact, record)| fact.room_question(record.is_told_present));
-        beliefs.collect()
+    /// Returns the sockets whose ends have been reported. A reporter also returns what the hook is
+    /// known to believe of rooms.
+    pub(in crate::hooks) fn list_beliefs(&self, is_reporter: bool) -> Vec<Question> {
+        let belief = |(fact, record): (&Fact, &Record)| match fact {
+            Fact::Room(..) if is_reporter && record.is_certain && !record.is_busy => {
+                fact.room_question(record.is_told_present)
+            }
+            Fact::Socket(_) if record.is_settled() && !record.is_present() => record.question(fact),
+            _ => None,
+        };
+        self.records.iter().filter_map(belief).collect()
     }
 
-    /// Takes the reporter's word for what the hook believes. Returns `false` while a question about
-    /// that is in flight, whose answer could be outdated.
+    /// Takes a peer's word for what the hook believes. Returns `false` while a report or a question
+    /// about that is in flight, whose result would replace it.
     pub(in crate::hooks) fn accept_belief(&mut self, belief: &Question, now: Instant) -> bool {
         let fact = belief.fact();
-        let is_busy = self.records.get(&fact).is_some_and(|it| it.is_busy);
-        if !is_busy && self.role != Role::Reporter {
+        if self.records.get(&fact).is_some_and(|it| it.is_busy) {
+            return false;
+        }
+        let is_applicable = match belief {
+            Question::Room { .. } => self.role != Role::Reporter,
+            Question::Socket(entry) => {
+                self.adopt_socket(entry.clone(), LEAVE_GRACE_PERIOD, now);
+                let known = self.socket(&entry.id);
+                known.is_some_and(|(it, _)| it.seq == entry.seq && !it.phase.is_open())
+            }
+        };
+        if is_applicable {
             self.upsert(&fact, now, |it| it.assume_told(belief.is_present()));
         }
-        !is_busy
+        true
     }
 
     /// Returns what a peer must know before this node stops. The rest it has seen for itself.

@@ -183,7 +183,7 @@ fn successor_reports_only_what_the_reporter_has_not() {
         successor.count_node(&room(name), true, now);
     }
 
-    let (asked, beliefs) = (begin_due(&mut successor, now), reporter.list_beliefs());
+    let (asked, beliefs) = (begin_due(&mut successor, now), reporter.list_beliefs(true));
     let accept_all = |it: &mut Ledger| beliefs.iter().all(|belief| it.accept_belief(belief, now));
     assert!(!accept_all(&mut successor));
     for question in asked {
@@ -194,6 +194,31 @@ fn successor_reports_only_what_the_reporter_has_not() {
     assert_eq!(
         report_due(&mut successor, now + LEAVE_GRACE_PERIOD),
         [(room("new"), true), (room("emptied"), false)]
+    );
+}
+
+#[test]
+fn reporter_repeats_no_disconnect_of_a_node_that_has_stopped() {
+    let [mut stopping, mut reporter] = [Role::Follower, Role::Reporter].map(ledger);
+    let now = Instant::now();
+    for ledger in [&mut stopping, &mut reporter] {
+        ledger.apply_peer_socket(socket_change("a", 1, EntryStatus::Lost), now);
+    }
+    let later = now + LEAVE_GRACE_PERIOD;
+    assert_eq!(stopping.list_beliefs(false), []);
+    report_due(&mut stopping, later);
+    let [belief] = &stopping.list_beliefs(false)[..] else {
+        panic!("one socket has ended");
+    };
+    assert!(reporter.accept_belief(belief, later));
+    assert_eq!(report_due(&mut reporter, later + LEAVE_GRACE_PERIOD), []);
+
+    // The belief says nothing about a later connection.
+    reporter.apply_peer_socket(socket_change("b", 2, EntryStatus::Lost), later);
+    assert!(reporter.accept_belief(belief, later));
+    assert_eq!(
+        report_due(&mut reporter, later + LEAVE_GRACE_PERIOD).len(),
+        1
     );
 }
 

@@ -20,8 +20,8 @@ const MAX_QUESTIONS_PER_REQUEST: usize = 1000;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Time in which peers ask about the last disconnects, so that they need not repeat them.
-const LINGER_TIME: Duration = Duration::from_millis(400);
+/// Time for the last write of a hook's rows, even after the deadline.
+const MIN_WRITE_TIMEOUT: Duration = Duration::from_millis(400);
 
 impl Hooks {
     /// Call once the clients have left. A node without peers leaves its duties to its next run.
@@ -42,7 +42,7 @@ impl Hooks {
             }
             // A node that stops must not wait for a failed disk.
             let _ = timeout_at(
-                deadline.max(Instant::now() + LINGER_TIME),
+                deadline.max(Instant::now() + MIN_WRITE_TIMEOUT),
                 hook.write_rows(store),
             )
             .await;
@@ -71,7 +71,6 @@ impl Hooks {
             sleep(POLL_INTERVAL).await;
         }
         reports.is_leaving.store(true, Relaxed);
-        sleep(LINGER_TIME).await;
         while count(Ledger::busy_count) > 0 {
             sleep(POLL_INTERVAL).await;
         }
@@ -81,8 +80,8 @@ impl Hooks {
             .reporter()
             .is_some_and(|it| **it == *name);
         let successor = reports.election.lock().reporter_without(name).cloned();
-        if was_reporter && let Some(successor) = successor {
-            self.send_beliefs(relay, &successor).await;
+        if let Some(successor) = successor {
+            self.send_beliefs(relay, &successor, was_reporter).await;
         }
         let offer = ReporterEntry { rank: 0, run: 0 };
         reports.presence().withdraw(PresenceEntry::Reporter(offer));
@@ -103,9 +102,9 @@ impl Hooks {
     }
 
     /// Tells the successor what has been reported. It repeats the reports that it has not learned of.
-    async fn send_beliefs(&self, relay: &ClusterRelay, successor: &str) {
+    async fn send_beliefs(&self, relay: &ClusterRelay, successor: &str, was_reporter: bool) {
         for hook in self.iter() {
-            let mut pending = hook.ledger.lock().list_beliefs();
+            let mut pending = hook.ledger.lock().list_beliefs(was_reporter);
             while !pending.is_empty() {
                 let page =
                     pending.split_off(pending.len().saturating_sub(MAX_QUESTIONS_PER_REQUEST));

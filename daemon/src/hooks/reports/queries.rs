@@ -26,7 +26,7 @@ pub(super) enum Inquiry {
         questions: Vec<Question>,
         is_handover: bool,
     },
-    /// What the hook believes, from a reporter that is about to stop. The response says for each
+    /// What the hook believes, from a node that is about to stop. The response says for each
     /// belief whether it was taken.
     Beliefs {
         namespace: String,
