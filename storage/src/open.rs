@@ -16,7 +16,7 @@
 mod attempt;
 pub(crate) mod lock;
 pub(crate) mod quarantine;
-mod seal;
+pub(crate) mod seal;
 mod sled_check;
 pub(crate) mod sled_memory;
 mod upgrade;

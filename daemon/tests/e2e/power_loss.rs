@@ -51,13 +51,17 @@ fn segments(node: &RunningNode) -> impl Iterator<Item = PathBuf> {
         .filter(|it| it.extension().is_none())
 }
 
-/// Runs a shell command beside the data directory, between a clean stop and a start.
-async fn run_while_stopped(node: &mut RunningNode, command: &str) {
-    assert!(node.terminate_and_wait().await.success());
+/// Runs a command in the parent of the data directory.
+fn run_shell(node: &RunningNode, command: &str) {
     let mut shell = Command::new("sh");
     let shell = shell.args(["-c", command]);
     let status = shell.current_dir(node.data_dir().join("..")).status();
     assert!(status.expect("a shell").success(), "{command}");
+}
+
+async fn run_while_stopped(node: &mut RunningNode, command: &str) {
+    assert!(node.terminate_and_wait().await.success());
+    run_shell(node, command);
     node.start_again().await;
 }
 
@@ -169,11 +173,13 @@ async fn only_reads_across_the_cut_are_incomplete() {
 }
 
 #[tokio::test]
-async fn restored_copy_of_a_stopped_node_reports_the_later_events_as_missing() {
-    for restore in [
-        "rm -r data && cp -r copy data",
-        "mv data replaced && mv copy data",
-        "rm -r data/store/history data/store/sled && cp -a copy/. data",
+async fn restored_copy_reports_the_later_events_as_missing() {
+    let overwrite = "rm -r data/store/history data/store/sled && cp -a copy/store data";
+    for (is_running, restore) in [
+        (false, "rm -r data && cp -r copy data"),
+        (false, "mv data replaced && mv copy data"),
+        (false, overwrite),
+        (true, overwrite),
     ] {
         let mut node = start_node().await;
         let session = node.create_session("ann").await;
@@ -182,7 +188,14 @@ async fn restored_copy_of_a_stopped_node_reports_the_later_events_as_missing() {
         say(&node, "x", "old").await;
         client.expect_event("note").await;
         let token = client.drop_connection();
-        run_while_stopped(&mut node, "cp -a data copy").await;
+        let copy = "mkdir copy && cp -a data/store copy";
+        if is_running {
+            // A start leaves the files at rest.
+            node.restart().await;
+            run_shell(&node, copy);
+        } else {
+            run_while_stopped(&mut node, copy).await;
+        }
         say(&node, "x", "lost").await;
         assert_eq!(read(&node, "x", "").await, json!([["old", "lost"], true]));
         run_while_stopped(&mut node, restore).await;

@@ -1,7 +1,7 @@
 //! Recognizes a copy that has been put in the place of its store, which may have run on meanwhile.
 //!
-//! Each start creates the file `seal`, which holds its own creation time and the store's path. No copy
-//! of a file keeps that time. A copy at another path is taken for a store that has moved.
+//! Each start and each clean stop creates the file `seal`, which holds its own creation time and the
+//! store's path. No copy of a file keeps that time. A copy at another path counts as a moved store.
 
 use std::{
     fs::File,
@@ -25,7 +25,7 @@ pub(super) fn is_restored_copy(paths: &StorePaths) -> bool {
 }
 
 /// Replaces the seal. It needs no sync, since only a power failure can lose it.
-pub(super) fn renew(paths: &StorePaths) -> io::Result<()> {
+pub(crate) fn renew(paths: &StorePaths) -> io::Result<()> {
     remove_if_exists(&paths.seal_file())?;
     let mut file = File::create_new(paths.seal_file())?;
     match read_creation_time(&file) {
