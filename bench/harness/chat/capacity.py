@@ -4,6 +4,7 @@ import asyncio
 import math
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -24,6 +25,8 @@ FAILED_STEPS_AT_END = 2
 # A failed step is repeated if the host of a virtual machine withheld more than this.
 MAX_STOLEN_CORES = 0.04
 MAX_ATTEMPTS = 4
+# Real clients do not wait for the servers' processor, so the load generator goes first.
+SERVER_NICENESS = 10
 
 
 @dataclass(frozen=True)
@@ -50,6 +53,10 @@ class Step:
 async def measure(cluster: Several, shape: Shape, is_quick: bool) -> dict[str, Any]:
     traffic = Traffic(shape, cluster.members, cluster.members)
     steps: list[Step] = []
+    for pid in cluster.pids:
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            with suppress(ProcessLookupError):
+                os.setpriority(os.PRIO_PROCESS, int(thread), SERVER_NICENESS)
     async with traffic.running():
         await asyncio.sleep(0 if is_quick else WARM_UP_S)
         while not is_finished(steps):
