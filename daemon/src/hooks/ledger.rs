@@ -105,6 +105,8 @@ struct Record {
     is_told_present: bool,
     /// Whether the hook believes that, or will if the attempt in flight succeeds.
     is_certain: bool,
+    /// Whether `is_told_present` rests on a report. Without one, a peer may know better.
+    has_report: bool,
     is_busy: bool,
     failure_count: u8,
     retry_at: Instant,
@@ -184,7 +186,7 @@ impl Record {
     }
 
     fn assume_told(&mut self, is_present: bool) {
-        (self.is_told_present, self.is_certain) = (is_present, true);
+        (self.is_told_present, self.is_certain, self.has_report) = (is_present, true, true);
     }
 }
 
@@ -344,8 +346,8 @@ impl Ledger {
             return self.adopt_socket(entry.clone(), LEAVE_GRACE_PERIOD, now);
         }
         let fact = question.fact();
-        let record = self.records.get(&fact).filter(|_| !is_handover);
-        let Some(record) = record else {
+        let record = self.records.get(&fact);
+        let Some(record) = record.filter(|it| it.has_report && !is_handover) else {
             self.upsert(&fact, now, |record| record.is_certain = false);
             return false;
         };
@@ -409,6 +411,7 @@ impl Ledger {
                 effective_at: now + LEAVE_GRACE_PERIOD,
                 is_told_present: false,
                 is_certain,
+                has_report: false,
                 is_busy: false,
                 failure_count: 0,
                 retry_at: now,

@@ -11,7 +11,9 @@ impl Ledger {
     /// known to believe of rooms.
     pub(in crate::hooks) fn list_beliefs(&self, is_reporter: bool) -> Vec<Question> {
         let belief = |(fact, record): (&Fact, &Record)| match fact {
-            Fact::Room(..) if is_reporter && record.is_certain && !record.is_busy => {
+            Fact::Room(..)
+                if is_reporter && record.has_report && record.is_certain && !record.is_busy =>
+            {
                 fact.room_question(record.is_told_present)
             }
             Fact::Socket(_) if record.is_settled() && !record.is_present() => record.question(fact),

@@ -135,6 +135,18 @@ fn reporter_takes_on_what_only_a_peer_knows() {
 }
 
 #[test]
+fn reporter_does_not_vouch_for_a_room_that_it_has_never_reported() {
+    let (mut ledger, now) = (ledger(Role::Reporter), Instant::now());
+    ledger.count_node(&room("r"), true, now);
+    ledger.count_node(&room("r"), false, now);
+    assert_eq!(ledger.list_beliefs(true), []);
+    // The peer may have reported it as occupied during a partition.
+    assert!(!ledger.answer(&room("r").room_question(false).unwrap(), false, now));
+    let later = now + LEAVE_GRACE_PERIOD;
+    assert_eq!(report_due(&mut ledger, later), [(room("r"), false)]);
+}
+
+#[test]
 fn only_the_latest_connection_of_a_socket_ends_it() {
     let (mut ledger, now) = (ledger(Role::Reporter), Instant::now());
     ledger.apply_peer_socket(socket_change("a", 1, EntryStatus::Published), now);
@@ -191,10 +203,8 @@ fn successor_reports_only_what_the_reporter_has_not() {
     }
     assert!(accept_all(&mut successor));
     successor.set_role(Role::Reporter);
-    assert_eq!(
-        report_due(&mut successor, now + LEAVE_GRACE_PERIOD),
-        [(room("new"), true), (room("emptied"), false)]
-    );
+    let reports = report_due(&mut successor, now + LEAVE_GRACE_PERIOD);
+    assert_eq!(reports, [(room("new"), true), (room("emptied"), false)]);
 }
 
 #[test]
