@@ -190,9 +190,10 @@ async fn restored_copy_reports_the_later_events_as_missing() {
         let token = client.drop_connection();
         let copy = "mkdir copy && cp -a data/store copy";
         if is_running {
-            // A start leaves the files at rest.
-            node.restart().await;
+            // The copy would fail if a file vanished meanwhile.
+            node.suspend();
             run_shell(&node, copy);
+            node.resume();
         } else {
             run_while_stopped(&mut node, copy).await;
         }
