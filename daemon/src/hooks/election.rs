@@ -76,7 +76,9 @@ impl Election {
             self.candidates.insert(node.clone(), entry);
             let is_replaced = was_reporter && self.reporter() == Some(&node);
             let lost = self.lost_nodes.remove(&node);
-            let has_been_apart = lost.is_some() || is_replaced;
+            // A starting node has reported nothing. It drops the entries of a peer that gossip has yet
+            // to show as alive.
+            let has_been_apart = (lost.is_some() || is_replaced) && self.is_candidate(own_name);
             if has_been_apart {
                 let run = lost.filter(|it| it.is_abandoned).map(|it| it.run);
                 let reunion = self.reunions.entry(node).or_default();
@@ -139,6 +141,15 @@ mod tests {
             assert!(!apply(&mut election, node, rank, status, now));
             assert_eq!(election.reporter(), Some(&reporter.into()));
         }
+        assert!(election.reunions.is_empty());
+    }
+
+    #[test]
+    fn starting_node_owes_no_reunion() {
+        let (mut election, now) = (Election::default(), Instant::now());
+        apply(&mut election, "a", 0, EntryStatus::Published, now);
+        apply(&mut election, "a", 0, EntryStatus::Lost, now);
+        assert!(!apply(&mut election, "a", 0, EntryStatus::Published, now));
         assert!(election.reunions.is_empty());
     }
 
