@@ -214,4 +214,5 @@ check("settings that would miss reports are refused", async (defer) => {
   }
 });
 
-await runChecks({ deadlineMs: 4 * TIMEOUT_MS });
+// A client must return within 3 s, which more clusters at once can prevent on two cores.
+await runChecks({ concurrency: 3, deadlineMs: 4 * TIMEOUT_MS });
