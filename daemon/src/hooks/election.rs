@@ -76,8 +76,8 @@ impl Election {
             self.candidates.insert(node.clone(), entry);
             let is_replaced = was_reporter && self.reporter() == Some(&node);
             let lost = self.lost_nodes.remove(&node);
-            // A starting node has reported nothing. It drops the entries of a peer that gossip has yet
-            // to show as alive.
+            // A starting node counts a peer as lost until gossip shows it as alive. That is no
+            // partition, and the node has reported nothing yet.
             let has_been_apart = (lost.is_some() || is_replaced) && self.is_candidate(own_name);
             if has_been_apart {
                 let run = lost.filter(|it| it.is_abandoned).map(|it| it.run);

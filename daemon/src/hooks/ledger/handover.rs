@@ -1,4 +1,4 @@
-//! PURE: what a node that stops passes to the next reporter.
+//! PURE: the records that a stopping node passes to the next reporter.
 
 use std::time::Instant;
 

@@ -101,7 +101,7 @@ impl Hooks {
         }
     }
 
-    /// Tells the successor what has been reported. It repeats the reports that it has not learned of.
+    /// Tells the successor what has been reported. If that fails, the successor repeats some reports.
     async fn send_beliefs(&self, relay: &ClusterRelay, successor: &str, was_reporter: bool) {
         for hook in self.iter() {
             let mut pending = hook.ledger.lock().list_beliefs(was_reporter);

@@ -26,8 +26,8 @@ pub(super) enum Inquiry {
         questions: Vec<Question>,
         is_handover: bool,
     },
-    /// What the hook believes, from a node that is about to stop. The response says for each
-    /// belief whether it was taken.
+    /// The hook's beliefs, as known to a node that is about to stop. The response says for each
+    /// whether it was accepted.
     Beliefs {
         namespace: String,
         beliefs: Vec<Question>,
