@@ -97,11 +97,6 @@ async fn wait_for_full_mesh(nodes: &[RunningNode]) {
     }
 }
 
-async fn wait_for_log(node: &RunningNode, text: &str) {
-    let what = format!("the log has {text:?}");
-    eventually(&what, async || node.log_output().contains(text)).await;
-}
-
 /// Cold-starts two replicas while the seed name does not resolve yet, then restarts both at new
 /// addresses.
 async fn assert_identical_replicas_form_cluster(prefix: &str) {
@@ -116,7 +111,8 @@ async fn assert_identical_replicas_form_cluster(prefix: &str) {
     let addresses = move_to(1);
     let mut nodes = [0, 1].map(|host| hosts.replica_builder(host, 2).start_without_waiting());
     for node in &nodes {
-        wait_for_log(node, "the seed name gateway.test does not resolve").await;
+        node.wait_for_log("the seed name gateway.test does not resolve")
+            .await;
         let (status, _, error) = node.run_cli(&["health"], "");
         assert!(!status.success() && error.contains("not_joined"), "{error}");
     }
@@ -154,7 +150,7 @@ async fn separate_clusters_stay_apart_once_seed_dns_lists_both() {
     hosts.network.clear_faults();
     hosts.set_seed_dns_addresses(&addresses);
     for node in &nodes {
-        wait_for_log(node, "holds another cluster's data").await;
+        node.wait_for_log("holds another cluster's data").await;
     }
     assert!(nodes.iter().all(|node| list_peers(node).is_empty()));
 }
@@ -178,7 +174,7 @@ async fn log_and_doctor_explain_unreachable_seeds() {
         &format!("{silent}:7946: no answer"),
     ];
     for cause in causes {
-        wait_for_log(&node, cause).await;
+        node.wait_for_log(cause).await;
     }
     // `doctor` runs outside the namespace, so it is given no seeds to probe from there.
     let mut doctor = Command::new(tidings_tests::node::tidings_binary_path());
@@ -206,7 +202,8 @@ async fn node_logs_unreachable_advertise_address() {
     let node = node
         .with_setting("cluster.advertise", wrong.as_str())
         .start_without_waiting();
-    wait_for_log(&node, &format!("must reach this one at {wrong}")).await;
+    node.wait_for_log(&format!("must reach this one at {wrong}"))
+        .await;
     // Kill the node: a drain would wait in vain to replicate its cookie secret to the unreachable
     // peer.
     first.force_kill();
@@ -236,11 +233,9 @@ async fn replace_peer_repeatedly(count: usize) {
     for number in 1..=count {
         let next = start(number).await;
         assert!(node.terminate_and_wait().await.success());
-        wait_for_log(
-            &witness,
-            &format!("a peer has left peer=pod-{}", number - 1),
-        )
-        .await;
+        witness
+            .wait_for_log(&format!("a peer has left peer=pod-{}", number - 1))
+            .await;
         node = next;
     }
     let new_node = start(count + 1).await;

@@ -2,19 +2,10 @@
 
 use serde_json::{Value, json};
 use tidings_tests::cluster::{cluster_node_builder, generate_cluster_key};
-use tidings_tests::{
-    ClusterBuilder, EXPECT_NOTHING_DURATION, RunningCluster, RunningNode, eventually,
-};
+use tidings_tests::{ClusterBuilder, EXPECT_NOTHING_DURATION, RunningCluster, RunningNode};
 
 async fn start_single_node() -> RunningCluster {
     ClusterBuilder::with_nodes(["a"]).start().await
-}
-
-async fn wait_for_log(node: &RunningNode, text: &str) {
-    eventually(&format!("the log contains {text:?}"), async || {
-        node.log_output().contains(text)
-    })
-    .await;
 }
 
 /// Asserts that node `a` has no peers, has forwarded nothing, and has counted a rejection.
@@ -31,7 +22,8 @@ async fn assert_no_peer_admitted(cluster: &RunningCluster) {
 
 /// Waits until a node logs a key mismatch, asserts that it has no peers, and returns its status.
 async fn expect_key_rejected(node: &RunningNode) -> Value {
-    wait_for_log(node, "all nodes need the same cluster.key").await;
+    node.wait_for_log("all nodes need the same cluster.key")
+        .await;
     let status = node.run_cli_expecting_success(&["cluster", "status", "--json"], "");
     let status: Value = serde_json::from_str(&status).expect("invalid JSON");
     assert_eq!(status["peers"], json!([]), "{status:#}");
@@ -46,7 +38,7 @@ async fn node_with_wrong_key_receives_nothing() {
     let outsider =
         cluster_node_builder("b", &generate_cluster_key()).with_setting("cluster.seeds", seed);
     let outsider = outsider.start_without_waiting();
-    wait_for_log(&cluster["a"], "a node was refused").await;
+    cluster["a"].wait_for_log("a node was refused").await;
     assert_no_peer_admitted(&cluster).await;
     let status = expect_key_rejected(&outsider).await;
     assert_eq!(status["totals"]["received"], 0, "{status:#}");
@@ -59,8 +51,8 @@ async fn node_with_wrong_cluster_name_is_rejected() {
         .new_member_builder("b")
         .with_setting("cluster.name", "elsewhere");
     let other = other.start_without_waiting();
-    wait_for_log(&cluster["a"], "a node was refused").await;
-    wait_for_log(&other, "rejected this one").await;
+    cluster["a"].wait_for_log("a node was refused").await;
+    other.wait_for_log("rejected this one").await;
     assert_no_peer_admitted(&cluster).await;
 }
 
@@ -69,8 +61,8 @@ async fn duplicate_node_name_is_rejected_and_logged() {
     let cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
     let mut bob = cluster["b"].connect_news_subscriber("bob", "x").await;
     let second = cluster.new_member_builder("b").start_without_waiting();
-    wait_for_log(&second, "rejected this one").await;
-    wait_for_log(&cluster["a"], "a node was refused").await;
+    second.wait_for_log("rejected this one").await;
+    cluster["a"].wait_for_log("a node was refused").await;
     assert!(
         !second.log_output().contains("version="),
         "a node whose name is taken serves clients:\n{}",
@@ -89,7 +81,7 @@ async fn duplicate_node_name_is_rejected_and_logged() {
 async fn node_name_is_reusable_after_owner_dies() {
     let mut cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
     let mut second = cluster.new_member_builder("b").start_without_waiting();
-    wait_for_log(&second, "rejected this one").await;
+    second.wait_for_log("rejected this one").await;
     cluster["b"].force_kill();
     second.wait_until_listening().await;
     let mut ben = second.connect_news_subscriber("ben", "x").await;

@@ -199,7 +199,7 @@ async fn ca_failure_keeps_old_certificate_and_is_reported() {
         .await;
     old.open_tls_stream(node.public_address()).await;
     wait_for_metric(&node, "tidings_acme_attempts_total{outcome=\"failed\"} 1").await;
-    assert!(node.log_output().contains("no certificate from the CA"));
+    node.wait_for_log("no certificate from the CA").await;
     let cert = fetch_certificate_health(&node).await;
     assert_eq!(cert["acme"]["status"], "failing", "{cert}");
     let message = cert["acme"]["message"].as_str().expect("error message");

@@ -33,6 +33,7 @@ async fn burst_beyond_the_limit_ends_with_an_error_and_no_reconnect() {
     let node = NodeBuilder::new().with_setting("limits.backlog", "2MiB");
     let node = node.start().await;
     run_case("exceeded", &node).await;
+    node.wait_for_log("limits.backlog").await;
     let log = node.log_output();
     assert_eq!(log.matches("limits.backlog").count(), 1, "{log}");
 }

@@ -142,6 +142,7 @@ async fn proxy_protocol_header_is_read_without_consuming_request() {
     let request = b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n";
     unnamed.send_bytes(request).await.expect("write to socket");
     assert!(unnamed.wait_for_close().await);
+    node.wait_for_log("http.proxy_protocol").await;
     let log = node.log_output();
     let line = log
         .lines()
@@ -197,8 +198,9 @@ async fn unexpected_proxy_protocol_header_is_logged() {
     if let Ok(response) = http.read_response_with_timeout().await {
         assert_eq!(response.status, 400);
     }
-    let log = node.log_output();
-    assert!(log.contains("starts with a PROXY protocol header"), "{log}");
+    // The node learns of the failure only after the connection has closed.
+    node.wait_for_log("starts with a PROXY protocol header")
+        .await;
     // Other clients are unaffected.
     EngineWsClient::open(node.public_address(), "/socket.io/").await;
 }

@@ -18,10 +18,11 @@ async fn fetch_http_status(node: &RunningNode, target: &str, headers: &[(&str, &
     response.status
 }
 
-/// Returns the only log line that names `setting`.
-fn find_log_line_for_setting(node: &RunningNode, setting: &str) -> String {
-    let log = node.log_output();
+/// Waits for a log line that names `setting`, and returns it. There must be no other.
+async fn find_log_line_for_setting(node: &RunningNode, setting: &str) -> String {
     let setting = format!("setting=\"{setting}\"");
+    node.wait_for_log(&setting).await;
+    let log = node.log_output();
     let lines: Vec<&str> = log.lines().filter(|line| line.contains(&setting)).collect();
     assert_eq!(lines.len(), 1, "{setting} in {log}");
     lines[0].to_owned()
@@ -36,7 +37,7 @@ async fn rejected_origins_are_logged_once() {
         let target = format!("{POLLING_HANDSHAKE_PATH}&token=secret");
         assert_eq!(fetch_http_status(&node, &target, &headers).await, 403);
     }
-    let logged = find_log_line_for_setting(&node, "http.origins");
+    let logged = find_log_line_for_setting(&node, "http.origins").await;
     assert!(logged.contains("https://evil0.example"), "{logged}");
     assert!(logged.contains("127.0.0.1"), "{logged}");
     // Only the scheme differs, so the log points at the proxy setting instead of the origin list.
@@ -45,7 +46,11 @@ async fn rejected_origins_are_logged_once() {
         fetch_http_status(&node, POLLING_HANDSHAKE_PATH, &[("Origin", &own)]).await,
         403
     );
-    assert!(find_log_line_for_setting(&node, "http.trusted_proxies").contains(&own));
+    assert!(
+        find_log_line_for_setting(&node, "http.trusted_proxies")
+            .await
+            .contains(&own)
+    );
     assert!(
         !node.log_output().contains("secret"),
         "{}",
@@ -66,7 +71,11 @@ async fn rate_limit_and_handshake_rejections_name_their_setting() {
         fetch_http_status(&node, POLLING_HANDSHAKE_PATH, &from("203.0.113.7")).await;
     }
     let limit = "limits.connections_per_minute_per_ip";
-    assert!(find_log_line_for_setting(&node, limit).contains("203.0.113.7"));
+    assert!(
+        find_log_line_for_setting(&node, limit)
+            .await
+            .contains("203.0.113.7")
+    );
     let client = from("203.0.113.8");
     for (target, status, setting, example) in [
         (
@@ -93,7 +102,7 @@ async fn rate_limit_and_handshake_rejections_name_their_setting() {
             status,
             "{target}"
         );
-        let logged = find_log_line_for_setting(&node, setting);
+        let logged = find_log_line_for_setting(&node, setting).await;
         assert!(
             logged.contains(example) && logged.contains("203.0.113.8"),
             "{logged}"
@@ -121,10 +130,18 @@ async fn namespace_and_payload_rejections_name_their_setting() {
             .await
             .starts_with("44/chat,")
     );
-    assert!(find_log_line_for_setting(&node, "[[namespaces]]").contains("/chat from 127.0.0.1"));
+    assert!(
+        find_log_line_for_setting(&node, "[[namespaces]]")
+            .await
+            .contains("/chat from 127.0.0.1")
+    );
     client.send("x".repeat(2000)).await;
     client.wait_for_close().await;
-    assert!(find_log_line_for_setting(&node, "limits.payload").contains("127.0.0.1"));
+    assert!(
+        find_log_line_for_setting(&node, "limits.payload")
+            .await
+            .contains("127.0.0.1")
+    );
 }
 
 #[tokio::test]
@@ -134,7 +151,7 @@ async fn invalid_session_is_logged_with_error_code() {
     let (mut ws, _) = EngineWsClient::open(node.public_address(), "/socket.io/").await;
     ws.send(format!("40{unknown}")).await;
     assert!(ws.recv_text().await.starts_with("44"));
-    let logged = find_log_line_for_setting(&node, "auth.mode");
+    let logged = find_log_line_for_setting(&node, "auth.mode").await;
     assert!(
         logged.contains("invalid_session: there is no such session"),
         "{logged}"

@@ -114,11 +114,7 @@ async fn slow_reader_gets_events_in_order_until_disconnected() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
-    assert!(
-        node.log_output().contains("limits.outbox"),
-        "{}",
-        node.log_output()
-    );
+    node.wait_for_log("limits.outbox").await;
     let mut number = 0;
     loop {
         match slow.recv().await {

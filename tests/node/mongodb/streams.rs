@@ -364,6 +364,8 @@ async fn mongodb_without_replica_set_is_reported_once_per_stream() {
         );
     }
     wait_for_mongodb_health(&node, false).await;
+    node.wait_for_log_count("cannot open the change stream", 2)
+        .await;
     let log = node.log_output();
     assert_eq!(
         log.matches("cannot open the change stream").count(),
