@@ -104,7 +104,7 @@ pub struct OpenReport {
     /// found damage for which no slot table has accounted yet.
     pub was_damaged: bool,
     /// Whether the last run closed the store cleanly. True for a new store, and false for a copy
-    /// that has replaced its original.
+    /// that may be older than its original.
     pub was_closed_cleanly: bool,
     /// Whether the machine has not rebooted since the last run, so that even unsynced writes
     /// survived. True for a new store; false if the kernel has no boot id.

@@ -208,6 +208,36 @@ async fn restored_copy_reports_the_later_events_as_missing() {
 }
 
 #[tokio::test]
+async fn copy_at_another_path_is_trusted_only_until_its_original_runs() {
+    for has_original_run in [false, true] {
+        let mut node = start_node().await;
+        let session = node.create_session("ann").await;
+        let mut client = node.connect_client(&session).await;
+        client.subscribe("chat", json!({"id": "x"})).await;
+        say(&node, "x", "old").await;
+        client.expect_event("note").await;
+        let token = client.drop_connection();
+        assert!(node.terminate_and_wait().await.success());
+        run_shell(&node, "cp -a data copy");
+        if has_original_run {
+            node.start_again().await;
+            say(&node, "x", "lost").await;
+            assert!(node.terminate_and_wait().await.success());
+        }
+        let copy = node.data_dir().with_file_name("copy");
+        node.set_config_value("node.data_dir", copy.to_str());
+        node.start_again().await;
+        say(&node, "x", "new").await;
+
+        let is_complete = !has_original_run;
+        let client = node.reconnect_client(&session, &token).await;
+        assert_eq!(client.is_recovered(), is_complete);
+        let history = read(&node, "x", "").await;
+        assert_eq!(history, json!([["old", "new"], is_complete]));
+    }
+}
+
+#[tokio::test]
 async fn client_recovers_from_a_salvaged_event() {
     let mut node = start_node().await;
     say(&node, "x", "old").await;

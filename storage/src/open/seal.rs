@@ -1,10 +1,11 @@
-//! Recognizes a copy that has been put in the place of its store, which may have run on meanwhile.
+//! Recognizes a copy that is used instead of its store, which may have run on meanwhile.
 //!
 //! Each start and each clean stop creates the file `seal`, which holds its own creation time and the
-//! store's path. No copy of a file keeps that time. A copy at another path counts as a moved store.
+//! store's path. No copy of a file keeps that time. A copy at another path counts as a moved store,
+//! unless the store at the original path has run since.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, Read, Write},
     time::UNIX_EPOCH,
 };
@@ -19,7 +20,10 @@ pub(super) fn is_restored_copy(paths: &StorePaths) -> bool {
         let (mut file, mut text) = (File::open(paths.seal_file()).ok()?, String::new());
         file.read_to_string(&mut text).ok()?;
         let (time, path) = text.split_once('\n')?;
-        Some(path == paths.root.to_string_lossy() && time != read_creation_time(&file)?)
+        let original = StorePaths { root: path.into() };
+        let may_be_outdated = original.root == paths.root
+            || fs::read_to_string(original.seal_file()).is_ok_and(|latest| latest != text);
+        Some(may_be_outdated && time != read_creation_time(&file)?)
     };
     compare() == Some(true)
 }

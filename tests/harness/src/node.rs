@@ -144,7 +144,9 @@ impl NodeBuilder {
 
     /// Returns the data directory, for tests that populate it before the start.
     pub fn data_dir(&self) -> PathBuf {
-        self.dir.path().join("data")
+        let setting = self.settings.iter().find(|(key, _)| key == "node.data_dir");
+        let path = setting.and_then(|(_, value)| value.as_str());
+        path.expect("the builder sets a data directory").into()
     }
 
     /// Starts the node and waits until it listens.
