@@ -18,6 +18,13 @@ export default async function (vm) {
   await node.emit("trades:ann", "before");
   await expectNotes(client, ["before"]);
 
+  // The earlier package's channel `watchlist` needs one of the changelog's steps. Until then, the node keeps running.
+  const pid = await vm.property("tidings", "MainPID");
+  assert.match(await vm.run(UPGRADE), /The node was not restarted.*watchlist/s);
+  assert.equal(await vm.property("tidings", "MainPID"), pid);
+  await vm.run(`cmp edited.toml ${NODE_SETTINGS}
+    sed -i '/^rooms = ."quote:/a open = true' ${NODE_SETTINGS}; cp ${NODE_SETTINGS} edited.toml`);
+
   await vm.run(UPGRADE);
   await vm.run(`cmp edited.toml ${NODE_SETTINGS}
     [ /proc/$(systemctl show -P MainPID tidings)/exe -ef /usr/bin/tidings ]`);
@@ -26,13 +33,7 @@ export default async function (vm) {
   assert.equal(await reconnect(client), true);
   await expectNotes(client, ["before", "after"]);
 
-  // The node keeps running if the new version rejects its settings.
-  const pid = await vm.property("tidings", "MainPID");
-  await vm.append(NODE_SETTINGS, "[unknown_section]\nkey = 1");
-  assert.match(await vm.run(UPGRADE), /The node was not restarted.*unknown_section/s);
-  assert.equal(await vm.property("tidings", "MainPID"), pid);
-
-  await vm.run(`cp edited.toml ${NODE_SETTINGS}; systemctl stop tidings.socket tidings; ${UPGRADE}`);
+  await vm.run(`systemctl stop tidings.socket tidings; ${UPGRADE}`);
   assert.equal(await vm.property("tidings", "ActiveState"), "inactive");
   // The earlier package did not make the service start its socket.
   await vm.run("systemctl start tidings");
