@@ -144,8 +144,7 @@ impl NodeBuilder {
 
     /// Returns the data directory, for tests that populate it before the start.
     pub fn data_dir(&self) -> PathBuf {
-        let setting = self.settings.iter().find(|(key, _)| key == "node.data_dir");
-        let path = setting.and_then(|(_, value)| value.as_str());
+        let path = self.setting("node.data_dir").and_then(Value::as_str);
         path.expect("the builder sets a data directory").into()
     }
 
