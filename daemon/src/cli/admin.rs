@@ -55,7 +55,7 @@ pub(crate) enum AdminError {
     /// A change is stored on this node, but these nodes did not confirm it.
     #[error(
         "the change is not confirmed: this node has stored it, and passes it to {0} once they are \
-         in contact; to apply it now, repeat it there"
+         in contact; to apply a removal now, repeat it there"
     )]
     Unconfirmed(String),
     /// Writing the backup failed.
