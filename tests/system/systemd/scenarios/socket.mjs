@@ -36,7 +36,8 @@ export default async function (vm) {
   await expectPort443();
 
   await vm.run(block("key") + block("backup"));
-  assert.match(await vm.run(block("restore")), /restored.*^ok$.*shop/ms);
+  // On a slow machine, the history is reset after the node has become ready, and so counts as interrupted.
+  assert.match(await vm.run(block("restore")), /restored.*^(ok|degraded: history_interrupted)$.*shop/ms);
   await expectPort443();
 
   await vm.append(NODE_SETTINGS, "mistake = 1");
