@@ -92,6 +92,9 @@ async function sendToRedisPort(node, commands) {
 async function sendHookResponse(commands, client) {
   const actions = commands.map((it) => ({ [it.type]: it.type === "emit" ? bodyOf(it) : (it.room ?? it.close) }));
   const response = await client.request("perform", actions);
+  // This error replaces the acknowledgement if an emit was not kept, and does not say which.
+  const results = commands.map(({ type }) => (type === "emit" ? { hasFailed: true } : {}));
+  if (response?.error?.code === "unavailable" && results.some((it) => it.hasFailed)) return results;
   assert.ok(response?.ok || commands.at(-1).type === "disconnect", "a hook's response was not acknowledged");
 }
 
