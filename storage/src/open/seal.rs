@@ -21,7 +21,7 @@ pub(super) fn is_restored_copy(paths: &StorePaths) -> bool {
         file.read_to_string(&mut text).ok()?;
         let (time, path) = text.split_once('\n')?;
         let original = StorePaths { root: path.into() };
-        let may_be_outdated = original.root == paths.root
+        let may_be_outdated = path == paths.root.to_string_lossy()
             || fs::read_to_string(original.seal_file()).is_ok_and(|latest| latest != text);
         Some(may_be_outdated && time != read_creation_time(&file)?)
     };
