@@ -63,12 +63,16 @@ check("a state survives a recovery at another node without an event, and a crash
   await ann.set(AWAY);
   const states = { [ann.id]: AWAY };
   await bob.sees(states);
+  // Cleo leaves after Ann, so her `presence:leave` shows that the grace period of Ann's state is over.
+  const [joins, leaves] = [collect(bob, "presence:join"), collect(bob, "presence:leave")];
   const gone = await enter(nodes[0], "cleo", "chat:a");
+  await until("Bob sees Cleo", () => joins.some(([{ user }]) => user === "cleo"), TIMEOUT_MS);
   ann.io.engine.close();
   gone.close();
   await reconnect(nodes[1], ann);
   assert.ok(ann.recovered);
-  await new Promise((resolve) => bob.on("presence:leave", resolve));
+  await until("Cleo has left", () => leaves.length > 0, TIMEOUT_MS);
+  assert.deepEqual(leaves, [[{ room: "chat:a", user: "cleo" }]]);
   await ann.sees(states);
   assert.equal(bob.entries().length, 1);
 
@@ -87,11 +91,20 @@ check("quick changes are merged, and the newest arrives", async (defer) => {
 });
 
 check("a state's size, rate and room are limited, and it counts as memory", async (defer) => {
-  const node = await startNode(defer, `limits.client_events_per_minute_per_user = 60000\n${CONFIG}`);
-  const [ann, largest] = [await enter(node, "ann", "chat:0"), "x".repeat(1022)];
-  const ids = Array.from({ length: 17 }, (_, index) => String(index));
-  await subscribe(ann, "chat", { ids });
-  await subscribe(ann, "plain", { id: "a" });
+  const [ids, largest] = [Array.from({ length: 17 }, (_, index) => String(index)), "x".repeat(1022)];
+  const start = async (user, eventsPerMinute) => {
+    const node = await startNode(defer, `limits.client_events_per_minute_per_user = ${eventsPerMinute}\n${CONFIG}`);
+    const socket = await enter(node, user, "chat:0");
+    await subscribe(socket, "chat", { ids });
+    await subscribe(socket, "plain", { id: "a" });
+    return Object.assign(socket, { memory: () => node.metric('memory_bytes{use="connections"}') });
+  };
+  const [ann, bob] = [await start("ann", 60_000), await start("bob", 5)];
+  // New rooms count as larger for a few seconds, so the baseline is a node with the same rooms, not an earlier reading.
+  const stateBytes = async () => (await ann.memory()) - (await bob.memory());
+  const countsNoState = async () => Math.abs(await stateBytes()) < largest.length;
+  await until("both nodes count the same", countsNoState);
+
   assert.equal(await ann.set(`${largest}x`), "invalid_params");
   for (const room of ["plain:a", "chat:other", "user:ann", ""]) assert.equal(await ann.set(AWAY, room), "forbidden", room);
   for (const argument of [AWAY, "chat:0", { room: "chat:0", state: Buffer.from("x") }]) {
@@ -99,13 +112,10 @@ check("a state's size, rate and room are limited, and it counts as memory", asyn
   }
   for (const id of ids) assert.equal(await ann.set(largest, `chat:${id}`), id === "16" ? "invalid_params" : "ok");
   assert.equal(await ann.set(AWAY), "ok");
-  const memory = () => node.metric('memory_bytes{use="connections"}');
-  const withStates = await until("the states are counted", async () => ((await memory()) > 15 * 1024 ? memory() : 0));
+  await until("the states are counted", async () => (await stateBytes()) > 15 * 1024);
   for (const id of ids) await ann.set(null, `chat:${id}`);
-  await until("their memory is free", async () => (await memory()) < withStates - 15 * 1024);
+  await until("their memory is free", countsNoState);
 
-  const strict = await startNode(defer, `limits.client_events_per_minute_per_user = 5\n${CONFIG}`);
-  const bob = await enter(strict, "bob", "chat:0");
   assert.ok((await Promise.all(ids.map((id) => bob.set(id)))).includes("rate_limited"));
 });
 
