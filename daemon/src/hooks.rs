@@ -116,6 +116,15 @@ impl Hooks {
             .find(|hook| hook.handles_event(namespace, event))
     }
 
+    /// Returns the names of the events with which hooks can refuse a subscription to `channel`.
+    pub(crate) fn guarding_events(&self, namespace: &str, channel: &str) -> Vec<String> {
+        HookEvent::guards_of(channel)
+            .into_iter()
+            .filter(|event| self.find_hook_for_event(namespace, *event).is_some())
+            .map(String::from)
+            .collect()
+    }
+
     /// Returns whether any hook decides on the admission of clients to `namespace`.
     pub(crate) fn has_connect_hook(&self, namespace: &str) -> bool {
         self.find_hook_for_event(namespace, HookEvent::Connect)

@@ -106,6 +106,11 @@ pub trait ApplicationHandler: Send + Sync + 'static {
         true
     }
 
+    /// Returns the events with which hooks can refuse a subscription to a channel.
+    fn guarding_hook_events(&self, _namespace: &str, _channel: &str) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns whether the application has ended a session without telling the node.
     fn has_session_ended(&self, _session: &str) -> BoxFuture<Result<bool, ConnectError>> {
         Box::pin(std::future::ready(Ok(false)))

@@ -9,8 +9,13 @@ use serde::{Deserialize, Serialize};
 pub enum Grantor {
     /// A backend, whose members need no hook's approval.
     Backend,
-    /// The channel with this name, after all its checks.
-    Channel(Arc<str>),
+    /// A channel, after all its checks.
+    Channel {
+        /// The channel's name.
+        name: Arc<str>,
+        /// The events with which hooks have admitted the socket, such as `subscribe:NAME`.
+        hook_events: Vec<String>,
+    },
     /// A join that awaits its snapshot. The room's events are collected, but the socket gets none
     /// of them, is not present, and does not recover the room.
     Pending,
@@ -19,7 +24,8 @@ pub enum Grantor {
 /// Identifies a set in [`ChannelSets`], counting from 1.
 pub(super) type ChannelSetId = NonZeroU32;
 
-/// The distinct sets of channels that have granted a socket's rooms. Most rooms share one.
+/// The distinct sets of channels that have granted a socket's rooms, each with those channels' hook
+/// events. Most rooms share one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ChannelSets(Vec<Vec<String>>);
 
@@ -38,13 +44,14 @@ impl ChannelSets {
         earlier: Option<ChannelSetId>,
         grantor: &Grantor,
     ) -> Option<ChannelSetId> {
-        let added = match grantor {
+        let (added, hook_events) = match grantor {
             Grantor::Backend => return None,
-            Grantor::Channel(name) => Some(&**name),
-            Grantor::Pending => None,
+            Grantor::Channel { name, hook_events } => (Some(&**name), &hook_events[..]),
+            Grantor::Pending => (None, &[][..]),
         };
         let earlier = earlier.into_iter().flat_map(|id| self.get(id));
-        let mut names: Vec<_> = earlier.map(String::as_str).chain(added).collect();
+        let names = earlier.chain(hook_events).map(String::as_str);
+        let mut names: Vec<_> = names.chain(added).collect();
         names.sort_unstable();
         names.dedup();
         let found = self.0.iter().position(|it| *it == names);

@@ -1,6 +1,6 @@
 //! PURE: when and how a socket joined its rooms, which decides whether it keeps them later.
 
-use std::{num::NonZeroU32, ops::RangeInclusive, sync::Arc};
+use std::{collections::BTreeSet, num::NonZeroU32, ops::RangeInclusive, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use tidings_common::small_map::SmallMap;
@@ -29,6 +29,9 @@ pub struct JoinLog {
         skip_serializing_if = "ChannelSets::is_empty"
     )]
     channel_sets: ChannelSets,
+    /// Whether `channel_sets` has the hook events. A node of 0.4 records none, and drops this field.
+    #[serde(default, rename = "hooks", skip_serializing_if = "std::ops::Not::not")]
+    lists_hook_events: bool,
     /// Whether `losses` has every removal since the connect, as an event stream needs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     keeps_removals: bool,
@@ -88,6 +91,7 @@ impl JoinLog {
     pub(crate) fn new(connected_ms: u64) -> Self {
         Self {
             connected_ms,
+            lists_hook_events: true,
             ..Self::default()
         }
     }
@@ -161,8 +165,26 @@ impl JoinLog {
     }
 
     /// Returns the channels that have granted one of the socket's rooms, or `None` if a backend has.
+    /// The list also has their hook events, which no channel can be named after.
     pub fn granting_channels(&self, room: &str) -> Option<&[String]> {
         Some(self.channel_sets.get(self.joins.get(room)?.channels?))
+    }
+
+    /// Returns whether a channel is known to have granted one of the socket's rooms without one of
+    /// the hook events that `required_events` gives for its name.
+    pub(crate) fn lacks_hook_approval(
+        &self,
+        required_events: impl Fn(&str) -> Vec<String>,
+    ) -> bool {
+        let ids: BTreeSet<_> = self.joins.values().filter_map(|it| it.channels).collect();
+        let lacks_event = |id| {
+            let names = self.channel_sets.get(id);
+            let channels = names.iter().filter(|name| !name.contains(':'));
+            channels
+                .flat_map(|name| required_events(name))
+                .any(|event| !names.contains(&event))
+        };
+        self.lists_hook_events && ids.into_iter().any(lacks_event)
     }
 
     /// Returns whether the socket is in `room` only as [`Grantor::Pending`].
@@ -471,6 +493,27 @@ mod tests {
         log.record_leave("granted", 30, None);
         assert_eq!(log.was_member("refused", false, 24..=26), Some(false));
         assert_eq!(log.was_member("granted", false, 24..=26), Some(true));
+    }
+
+    #[test]
+    fn hook_approval_is_needed_for_each_current_room() {
+        let guard = |name: &str| vec![format!("subscribe:{name}")];
+        let grantor = |hook_events| Grantor::Channel {
+            name: "doc".into(),
+            hook_events,
+        };
+        let mut log = JoinLog::new(1);
+        log.record_join(&"added".into(), 2, &Grantor::Backend, false);
+        log.record_join(&"admitted".into(), 2, &grantor(guard("doc")), false);
+        log.record_join(&"unasked".into(), 2, &grantor(Vec::new()), false);
+        assert!(log.lacks_hook_approval(guard) && !log.lacks_hook_approval(|_| Vec::new()));
+        log.record_leave("unasked", 3, None);
+        assert!(!log.lacks_hook_approval(guard));
+
+        // The members of 0.4 recover through an upgrade.
+        let json = r#"{"connected_ms":1,"joins":{"a":{"at_ms":2,"by":1}},"channels":[["doc"]]}"#;
+        let earlier: JoinLog = serde_json::from_str(json).unwrap();
+        assert!(!earlier.lacks_hook_approval(guard));
     }
 
     #[test]

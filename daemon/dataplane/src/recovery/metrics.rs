@@ -16,6 +16,7 @@ pub(super) enum AttemptResult {
     MissedJoin,
     UncertainRooms,
     ClassChanged,
+    HookAdded,
     SubscriptionLimit,
     InvalidOffset,
     HistoryIncomplete,
@@ -27,7 +28,7 @@ pub(super) enum AttemptResult {
 }
 
 /// The outcome and reason labels of each result.
-const LABELS: [(AttemptResult, [&str; 2]); 15] = [
+const LABELS: [(AttemptResult, [&str; 2]); 16] = [
     (AttemptResult::Recovered, ["recovered", "none"]),
     (AttemptResult::NoRecord, ["failed", "no_record"]),
     (AttemptResult::OtherUser, ["failed", "other_user"]),
@@ -35,6 +36,7 @@ const LABELS: [(AttemptResult, [&str; 2]); 15] = [
     (AttemptResult::MissedJoin, ["failed", "missed_join"]),
     (AttemptResult::UncertainRooms, ["failed", "uncertain_rooms"]),
     (AttemptResult::ClassChanged, ["failed", "class_changed"]),
+    (AttemptResult::HookAdded, ["failed", "hook_added"]),
     (
         AttemptResult::SubscriptionLimit,
         ["failed", "subscription_limit"],

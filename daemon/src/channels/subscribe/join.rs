@@ -162,11 +162,10 @@ impl ChannelHandler {
         rooms: Vec<Arc<str>>,
         snapshot: Option<SnapshotReplyField>,
     ) -> StepResult {
-        let (grantor, number, history) = (
-            Grantor::Channel(request.channel_name.clone()),
-            request.number,
-            request.history.as_ref(),
-        );
+        let name = request.channel_name.clone();
+        let hook_events = self.hooks.guarding_events(context.socket.namespace, &name);
+        let grantor = Grantor::Channel { name, hook_events };
+        let (number, history) = (request.number, request.history.as_ref());
         // An acknowledgement waits for its joins by itself, but an event does not.
         if snapshot.is_none()
             && history.is_none()
