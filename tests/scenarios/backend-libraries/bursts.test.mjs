@@ -1,4 +1,5 @@
 // Calls of `Api` that start together wait for their turn.
+// needs: alone
 import assert from "node:assert/strict";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { API_KEY, atExit, startNode } from "../../clients/lib/node.mjs";

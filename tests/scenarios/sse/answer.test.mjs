@@ -1,4 +1,5 @@
 // The readers of docs/sse.md show a whole answer, or report that it is incomplete.
+// needs: alone
 import assert from "node:assert/strict";
 import { symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
