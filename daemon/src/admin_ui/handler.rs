@@ -182,6 +182,10 @@ impl ApplicationHandler for AdminUiHandler {
         self.inner_handler.presence_claims(namespace, room, claims)
     }
 
+    fn guarding_hook_events(&self, namespace: &str, channel: &str) -> Vec<String> {
+        self.inner_handler.guarding_hook_events(namespace, channel)
+    }
+
     fn is_room_permitted(
         &self,
         namespace: &str,

@@ -14,15 +14,19 @@ const CHANNELS = `
   channels.doc = { rooms = ["doc:{id}"], open = true, class = "recoverable" }
   channels.news = { rooms = ["news"], class = "recoverable" }
   ${JWT_CONFIG}`;
+const ADMIN_UI = {
+  TIDINGS_ADMIN_UI__ENABLED: "true",
+  TIDINGS_ADMIN_UI__PASSWORD_HASH: "$argon2id$v=19$m=19456,t=2,p=1$F5q9Xnt2UzwX2Y1TIjcGsQ$Xw7l60MPAebJEUO7GV8JLfL3it13xL2wR+hk9HaAhX0",
+};
 
 /** Starts a node whose hook gets `events`. After `addGuard`, it also gets `guard`, for which it refuses Eve. */
-async function startWithLaterGuard(defer, events, guard) {
+async function startWithLaterGuard(defer, events, guard, env) {
   const url = await serveJson(defer, (_, body) => {
     const decide = ({ id, event, user }) => ({ id, refuse: event === guard && user === "eve" ? { code: "forbidden" } : undefined });
     return [200, { results: JSON.parse(body).events.map(decide) }];
   });
   const config = (listed) => `hooks = [{ url = "${url}", events = ${JSON.stringify(listed)}, secret = "the secret of a hook in a test" }]${CHANNELS}`;
-  const node = await startNode(defer, config(events), { hasFixedPorts: true });
+  const node = await startNode(defer, config(events), { hasFixedPorts: true, env });
   const addGuard = () => {
     writeFileSync(join(node.home, "tidings.toml"), config([...events, guard]));
     return node.restart();
@@ -56,8 +60,8 @@ for (const [earlier, guard] of [["order", "subscribe:doc"], ["order", "snapshot:
   });
 }
 
-check("an event stream does not resume past a new hook", async (defer) => {
-  const { node, addGuard } = await startWithLaterGuard(defer, ["order"], "subscribe:doc");
+check("an event stream does not resume past a new hook, also at a node with the Admin UI", async (defer) => {
+  const { node, addGuard } = await startWithLaterGuard(defer, ["order"], "subscribe:doc", ADMIN_UI);
   const source = new EventSource(`${node.url}/events?format=raw&token=${(await node.session("eve")).sessionID}&subscribe=doc&doc.id=a`);
   defer(() => source.close());
   const [connects, notes, errors] = ["tidings:connect", "note", "error"].map((type) => {
