@@ -165,13 +165,13 @@ impl JoinLog {
     }
 
     /// Returns the channels that have granted one of the socket's rooms, or `None` if a backend has.
-    /// The list also has their hook events, which no channel can be named after.
+    /// The list also has their hook events. Those contain a colon, which a channel's name cannot.
     pub fn granting_channels(&self, room: &str) -> Option<&[String]> {
         Some(self.channel_sets.get(self.joins.get(room)?.channels?))
     }
 
-    /// Returns whether a channel is known to have granted one of the socket's rooms without one of
-    /// the hook events that `required_events` gives for its name.
+    /// Returns whether the socket joined a room without a hook that now guards the room's channel.
+    /// `required_events` maps a channel's name to its hook events. Always false for a record of 0.4.
     pub(crate) fn lacks_hook_approval(
         &self,
         required_events: impl Fn(&str) -> Vec<String>,
