@@ -39,14 +39,14 @@ case "$*" in
     "init --yes") echo '{}' >package.json ;;
     "install socket.io-client") ln -s "$PACKAGES" node_modules ;;
     "install socket.io-client jsonwebtoken") ln -s "$PACKAGES" node_modules ;;
-    "pack ../tidings/packaging/emitter") touch tidings-emitter-0.5.0.tgz ;;
-    "install express "*"./tidings-emitter-0.5.0.tgz")
+    "pack ../tidings/packaging/emitter") touch tidings-emitter-0.6.0.tgz ;;
+    "install express "*"./tidings-emitter-0.6.0.tgz")
         mkdir node_modules
         ln -s "$PACKAGES/express" "$PACKAGES/jsonwebtoken" "$PACKAGES/socket.io-client" node_modules
         ln -s "$MADE/@tidings" node_modules
         ;;
-    "pack ../tidings/packaging/socket.io") touch tidings-socket.io-0.5.0.tgz ;;
-    "install express@4 ./tidings-socket.io-0.5.0.tgz")
+    "pack ../tidings/packaging/socket.io") touch tidings-socket.io-0.6.0.tgz ;;
+    "install express@4 ./tidings-socket.io-0.6.0.tgz")
         mkdir node_modules
         ln -s "$PACKAGES/express" "$MADE/@tidings" node_modules
         ;;
