@@ -12,7 +12,7 @@ use tidings_test_support::files::{released_path, unpack};
 const RECOVERY_WINDOW: &str = "87600h";
 
 /// Fixture directories, at least one per store format.
-const STORE_FORMAT_DIRS: [&str; 12] = [
+const STORE_FORMAT_DIRS: [&str; 13] = [
     "0.1.0",
     "0.1.0-format2",
     "0.1.0-d454573",
@@ -25,6 +25,7 @@ const STORE_FORMAT_DIRS: [&str; 12] = [
     "0.2.0-3fb86e2",
     "0.3.0-81672d7",
     "0.4.0-85957f3",
+    "0.5.0-ae2b572",
 ];
 
 /// Loads the description of a fixture's contents.

@@ -14,7 +14,7 @@ fn release_fixture_dirs() -> Vec<PathBuf> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released");
     let found = std::fs::read_dir(dir).unwrap();
     let found: Vec<_> = found.map(|entry| entry.unwrap().path()).collect();
-    assert_eq!(found.len(), 12);
+    assert_eq!(found.len(), 13);
     found
 }
 

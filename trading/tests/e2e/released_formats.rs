@@ -6,7 +6,7 @@ use tidings_test_support::files::{released_path, unpack};
 
 /// The directories in `tests/released` that have a data directory of the trader, each with the
 /// quantity that its orders filled.
-const TRADER_DIRS: [(&str, f64); 8] = [
+const TRADER_DIRS: [(&str, f64); 9] = [
     ("0.1.0-format2", 3.0),
     ("0.1.0-d454573", 3.0),
     ("0.1.0-ee9443e", 3.0),
@@ -15,6 +15,7 @@ const TRADER_DIRS: [(&str, f64); 8] = [
     ("0.2.0-3fb86e2", 3.0),
     ("0.3.0-81672d7", 3.0),
     ("0.4.0-85957f3", 3.0),
+    ("0.5.0-ae2b572", 3.0),
 ];
 
 /// Checks that the trader opens data directories of earlier releases with their orders and trades
