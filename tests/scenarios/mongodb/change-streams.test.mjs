@@ -1,5 +1,5 @@
-// Change streams and snapshots through failovers, upgrades and restores. TIDINGS_PREVIOUS is the daemon of 0.4.0.
-// needs: long, previous=85957f34
+// Change streams and snapshots through failovers, upgrades and restores. TIDINGS_PREVIOUS is the daemon of 0.5.0.
+// needs: long, previous=ae2b5725
 import assert from "node:assert/strict";
 import { parseEnv } from "node:util";
 import { runInNewContext } from "node:vm";
@@ -52,7 +52,7 @@ async function expectTrades(node, symbols) {
   return (await events()).map(({ event }) => event);
 }
 
-check("a stream takes over the position of 0.4.0, and keeps the order of several events", async (defer) => {
+check("a stream takes over the position of 0.5.0, and keeps the order of several events", async (defer) => {
   const { uri, trades } = await startReplicaSet(defer);
   const [old, next] = [ONE_EVENT, SEVERAL_EVENTS].map(
     (stream) => new Node(defer, settings(uri, stream), { hasFixedPorts: true }),

@@ -1,14 +1,11 @@
 // A cluster in the middle of its upgrade from TIDINGS_PREVIOUS.
-import { until } from "../../clients/lib/check.mjs";
 import { formCluster } from "../../clients/lib/node.mjs";
-import { SETTLE_MS } from "../../clients/lib/replication.mjs";
 
 /** Founds a cluster with the previous version, and then upgrades the nodes that have no `program` of their own. */
 export async function formMixedCluster(nodes) {
   const upgraded = nodes.filter(({ program }) => !program);
   for (const node of upgraded) node.program = process.env.TIDINGS_PREVIOUS;
   await formCluster(nodes);
-  await until("the roster is agreed", async () => (await nodes[0].api("GET", "/cluster/slots")).rosterVersion > 0, SETTLE_MS, 100);
   for (const node of upgraded) {
     node.program = undefined;
     await node.restart();

@@ -1,5 +1,5 @@
-// The packages of 0.4.0 work with this node, and their servers with those of this version.
-// needs: long, previous=85957f34
+// The packages of 0.5.0 work with this node, and their servers with those of this version.
+// needs: long, previous=ae2b5725
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { symlinkSync } from "node:fs";
@@ -47,7 +47,7 @@ async function startServer(defer, { Server }, node) {
   return { server, socket, notes };
 }
 
-check("the client, the emitters and `Api` of 0.4.0 work", async (defer) => {
+check("the client, the emitters and `Api` of 0.5.0 work", async (defer) => {
   const node = await startNode(defer, CHAT);
   const [{ connect }, { Emitter }, { Api }] = await Promise.all(["client/dist/index.js", "emitter/index.mjs", "emitter/api.mjs"].map(importPrevious));
   const options = { url: node.privateUrl, key: API_KEY };

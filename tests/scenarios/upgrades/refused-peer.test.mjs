@@ -1,12 +1,12 @@
-// A node refuses peers that are older than the previous version. TIDINGS_PREVIOUS is a build of 0.3.0.
-// needs: long, previous=81672d75
+// A node refuses peers that are older than the previous version. TIDINGS_PREVIOUS is a build of 0.4.0.
+// needs: long, previous=85957f34
 import assert from "node:assert/strict";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { CHAT, Member, range } from "../../clients/lib/member.mjs";
 import { formCluster, Node } from "../../clients/lib/node.mjs";
 
 const SETTLE_MS = 30_000;
-const REFUSAL = /node node-\d is refused, because its version 0\.3\.0\S* is older than 0\.4; stop all nodes/;
+const REFUSAL = /node node-\d is refused, because its version is older than 0\.5; stop all nodes/;
 const OLD_NODES_REPORT = /another node rejected this one/;
 
 function createNode(defer, program) {

@@ -1,5 +1,5 @@
-// Polls in a cluster with a node of 0.4.0.
-// needs: long, previous=85957f34
+// Polls in a cluster with a node of 0.5.0.
+// needs: long, previous=ae2b5725
 import assert from "node:assert/strict";
 import { check, runChecks } from "../../clients/lib/check.mjs";
 import { CHAT } from "../../clients/lib/member.mjs";
@@ -10,7 +10,7 @@ import { formMixedCluster } from "./mixed.mjs";
 /** The `n`th value of `t` in the form of engine.io-client 4.0 to 6.5. */
 const stampOf = (n) => `Pk-_3a${n}`;
 
-check("polls pass between this release and 0.4.0", async (defer) => {
+check("polls pass between this release and 0.5.0", async (defer) => {
   const old = Object.assign(new Node(defer, CHAT), { program: process.env.TIDINGS_PREVIOUS });
   const [current] = await formMixedCluster([new Node(defer, CHAT), old]);
   for (const [owner, entry] of [[old, current], [current, old]]) {

@@ -1,5 +1,5 @@
-// Versions, retries and removals in a cluster that is upgraded from TIDINGS_PREVIOUS, a build of 0.4.0.
-// needs: long, previous=85957f34
+// Versions, retries and removals in a cluster that is upgraded from TIDINGS_PREVIOUS, a build of 0.5.0.
+// needs: long, previous=ae2b5725
 import assert from "node:assert/strict";
 import { Emitter } from "@socket.io/redis-emitter";
 import Redis from "ioredis";

@@ -16,9 +16,9 @@ from support import ROOT, wait_for
 
 ENTRYPOINT = ["/usr/bin/tidings"]
 POLL_INTERVAL = 0.25
-# The commit of 0.4.0, whose program `tests/run --long` builds. Any other image runs TIDINGS.
-RELEASED_COMMIT = "85957f34"
-RELEASED_IMAGES = {"tidings:0.4.0": ROOT / f".tools/tidings-{RELEASED_COMMIT}"}
+# The commit of 0.5.0, whose program `tests/run --long` builds. Any other image runs TIDINGS.
+RELEASED_COMMIT = "ae2b5725"
+RELEASED_IMAGES = {"tidings:0.5.0": ROOT / f".tools/tidings-{RELEASED_COMMIT}"}
 
 
 def container_env(container, pod_ip, read_secret):

@@ -1,4 +1,4 @@
-"""Upgrades the chart of 0.4.0, survives mistakes in `config`, and follows the manual's steps for backups."""
+"""Upgrades the chart of 0.5.0, survives mistakes in `config`, and follows the manual's steps for backups."""
 
 import base64
 import json
@@ -47,7 +47,7 @@ class Maintenance(SandboxTest):
         run("git", "-c", f"safe.directory={ROOT}", "archive", "--output", archive, tree, cwd=ROOT)
         self.api.helm("install", "tidings", archive, values=CORRECT)
         self.wait_for_rollout()
-        self.assertIn("0.4.0", self.tidings("tidings-0", "--version"))
+        self.assertIn("0.5.0", self.tidings("tidings-0", "--version"))
 
         with self.stalled_by_mistake():
             # Holds the corrected rollout after its first pod.
