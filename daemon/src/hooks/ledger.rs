@@ -24,7 +24,7 @@ use self::{
     sockets::{TrackedSocket, UserSockets},
 };
 pub(super) use self::{
-    rows::{SocketRow, StoredFact, decode_row},
+    rows::{StoredFact, decode_row},
     sockets::{Holder, UserStatus},
 };
 

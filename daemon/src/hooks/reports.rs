@@ -8,11 +8,9 @@
 //! | `queries` | the questions of peers and backends |
 //! | `persist` | writes and restores the ledgers' rows |
 //! | `handover` | passes a draining node's duties on |
-//! | `previous_version` | disconnects in a cluster with nodes of the previous version |
 
 mod handover;
 mod persist;
-mod previous_version;
 mod queries;
 mod reporter;
 mod send;

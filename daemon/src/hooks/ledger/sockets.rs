@@ -106,7 +106,7 @@ impl Ledger {
 
     /// Takes on an ended connection that the presence data may not show. Returns whether nothing is
     /// owed for it.
-    pub(in crate::hooks) fn adopt_socket(
+    pub(super) fn adopt_socket(
         &mut self,
         entry: Arc<SocketEntry>,
         grace_period: Duration,

@@ -111,7 +111,7 @@ impl Hooks {
             ROOMS_QUERY_NAME => {
                 to_raw_value(&self.find_occupied_rooms(&serde_json::from_str(query).ok()?)?).ok()
             }
-            _ => self.answer_previous_version(event, query),
+            _ => None,
         }
     }
 

@@ -21,10 +21,7 @@ use tokio::{
     time::{sleep, timeout_at},
 };
 
-use super::{
-    previous_version::{self, PreviousVersionPeers},
-    queries::{Inquiry, send_inquiry},
-};
+use super::queries::{Inquiry, send_inquiry};
 use crate::hooks::{
     Hook, Hooks,
     ledger::{Holder, Ledger, Question, Role},
@@ -137,14 +134,11 @@ impl Reporter<'_> {
         if own.iter().all(Vec::is_empty) {
             return;
         }
-        let (is_caught_up, old_peers) = tokio::join!(
-            self.relay.catch_up_on_presence(self.local),
-            PreviousVersionPeers::query(self.relay, own.iter().flatten())
-        );
+        let is_caught_up = self.relay.catch_up_on_presence(self.local).await;
         self.refresh().await;
-        let old_peers = old_peers.filter(|_| is_caught_up && self.role != Role::Waiting);
+        let is_up_to_date = is_caught_up && self.role != Role::Waiting;
         for (hook, questions) in self.hooks.iter().zip(own) {
-            self.send_reports(hook, &questions, old_peers.as_ref());
+            self.send_reports(hook, &questions, is_up_to_date);
         }
     }
 
@@ -276,21 +270,13 @@ impl Reporter<'_> {
         own
     }
 
-    /// Sends the reports whose records have not changed. Without `old_peers`, this node may be out of
-    /// date, and sends none.
-    fn send_reports(
-        &self,
-        hook: &Arc<Hook>,
-        questions: &[Question],
-        old_peers: Option<&PreviousVersionPeers>,
-    ) {
+    /// Sends the reports whose records have not changed. A node that may be out of date sends none.
+    fn send_reports(&self, hook: &Arc<Hook>, questions: &[Question], is_up_to_date: bool) {
         let now = Instant::now();
         // The clients of the last node return after its restart.
         let is_last_to_stop =
             self.local.is_draining() && self.relay.peers.live_peer_names().is_empty();
         let may_end = now >= self.ends_resume_at && !is_last_to_stop;
-        // Such a peer publishes no rooms.
-        let has_old_peers = !previous_version::list_peers(self.relay).is_empty();
         let is_leaving = self.hooks.reports.is_leaving.load(Relaxed);
         hook.update_ledger(|ledger| {
             for question in questions {
@@ -298,14 +284,13 @@ impl Reporter<'_> {
                 if !ledger.is_unchanged(&fact) {
                     continue;
                 }
-                let is_unprovable =
-                    has_old_peers && matches!(question, Question::Room { user: None, .. });
-                let may_send = !is_leaving
-                    && (question.is_present() || may_end && !is_unprovable)
+                let may_send = is_up_to_date
+                    && !is_leaving
+                    && (question.is_present() || may_end)
                     && self.reporter_of(ledger, question).as_ref() == Some(&self.name);
-                match old_peers.filter(|_| may_send) {
-                    Some(old_peers) => self.hooks.send_report(hook, ledger, question, old_peers),
-                    None => ledger.postpone(&fact, now),
+                match may_send {
+                    true => self.hooks.send_report(hook, ledger, question),
+                    false => ledger.postpone(&fact, now),
                 }
             }
         });

@@ -6,7 +6,6 @@ use serde_json::value::to_raw_value;
 use tidings_config::{HookEvent, RoomReport};
 use tidings_dataplane::room_index::{SocketEntry, SocketPhase};
 
-use super::previous_version::PreviousVersionPeers;
 use crate::hooks::{
     Hook, Hooks, QueuedEvent,
     hook::user_ordering_key,
@@ -16,13 +15,7 @@ use crate::hooks::{
 
 impl Hooks {
     /// Queues the report of an unchanged record, unless it must wait.
-    pub(super) fn send_report(
-        &self,
-        hook: &Arc<Hook>,
-        ledger: &mut Ledger,
-        question: &Question,
-        old_peers: &PreviousVersionPeers,
-    ) {
+    pub(super) fn send_report(&self, hook: &Arc<Hook>, ledger: &mut Ledger, question: &Question) {
         let now = Instant::now();
         match question {
             Question::Room { .. } if ledger.must_wait(question) => {}
@@ -36,10 +29,6 @@ impl Hooks {
                 let ordering_key = format!("\n{room}").into();
                 self.enqueue_report(hook, ledger, question, (payload, ordering_key), |_| true);
             }
-            Question::Socket(entry) if old_peers.has_socket(entry) => {
-                ledger.begin(question, now);
-                ledger.finish(&question.fact(), true, now);
-            }
             Question::Socket(entry) => {
                 let status = ledger.user_status(entry.user.as_deref(), now);
                 let is_undecided = matches!(status, UserStatus::Admitting | UserStatus::Leaving);
@@ -47,8 +36,7 @@ impl Hooks {
                     return ledger.postpone(&question.fact(), now);
                 }
                 let has_others = status == UserStatus::Connected;
-                let payload =
-                    build_disconnect(hook, entry, has_others || old_peers.has_user(entry));
+                let payload = build_disconnect(hook, entry, has_others);
                 // Another node's report on the user may overtake this one, which must then repeat.
                 let (user, is_standalone) = (entry.user.clone(), ledger.rows.is_standalone);
                 let is_still_true = move |ledger: &Ledger| {
