@@ -29,7 +29,7 @@ pub struct JoinLog {
         skip_serializing_if = "ChannelSets::is_empty"
     )]
     channel_sets: ChannelSets,
-    /// Whether `channel_sets` has the hook events. A node of 0.4 records none, and drops this field.
+    /// Set in every new log, and read only by the previous version, which otherwise checks no hooks.
     #[serde(default, rename = "hooks", skip_serializing_if = "std::ops::Not::not")]
     lists_hook_events: bool,
     /// Whether `losses` has every removal since the connect, as an event stream needs.
@@ -171,7 +171,7 @@ impl JoinLog {
     }
 
     /// Returns whether the socket joined a room without a hook that now guards the room's channel.
-    /// `required_events` maps a channel's name to its hook events. Always false for a record of 0.4.
+    /// `required_events` maps a channel's name to its hook events.
     pub(crate) fn lacks_hook_approval(
         &self,
         required_events: impl Fn(&str) -> Vec<String>,
@@ -184,7 +184,7 @@ impl JoinLog {
                 .flat_map(|name| required_events(name))
                 .any(|event| !names.contains(&event))
         };
-        self.lists_hook_events && ids.into_iter().any(lacks_event)
+        ids.into_iter().any(lacks_event)
     }
 
     /// Returns whether the socket is in `room` only as [`Grantor::Pending`].
@@ -509,11 +509,21 @@ mod tests {
         assert!(log.lacks_hook_approval(guard) && !log.lacks_hook_approval(|_| Vec::new()));
         log.record_leave("unasked", 3, None);
         assert!(!log.lacks_hook_approval(guard));
+    }
 
-        // The members of 0.4 recover through an upgrade.
+    #[test]
+    fn record_without_hook_events_recovers_only_unguarded_channels() {
         let json = r#"{"connected_ms":1,"joins":{"a":{"at_ms":2,"by":1}},"channels":[["doc"]]}"#;
-        let earlier: JoinLog = serde_json::from_str(json).unwrap();
-        assert!(!earlier.lacks_hook_approval(guard));
+        let stored: JoinLog = serde_json::from_str(json).unwrap();
+        assert!(stored.lacks_hook_approval(|name| vec![format!("subscribe:{name}")]));
+        assert!(!stored.lacks_hook_approval(|_| Vec::new()));
+    }
+
+    #[test]
+    fn new_log_has_the_previous_version_check_its_hooks() {
+        for log in [JoinLog::new(1), JoinLog::for_stream(1)] {
+            assert_eq!(serde_json::to_value(log).unwrap()["hooks"], true);
+        }
     }
 
     #[test]
