@@ -37,9 +37,6 @@ pub struct HelloMessage {
     /// The range of options that the node grants.
     #[serde(rename = "limits")]
     option_limits: OptionLimits,
-    /// Whether the node accepts stream connections.
-    #[serde(rename = "streams")]
-    accepts_streams: bool,
     /// The namespaces and templates of the recoverable rooms.
     #[serde(rename = "recoverable")]
     recoverable_rooms: Vec<(String, String)>,
@@ -81,7 +78,6 @@ impl HelloMessage {
             software_version: env!("CARGO_PKG_VERSION"),
             requires_session,
             option_limits,
-            accepts_streams: true,
             recoverable_rooms,
             public_endpoint,
         }
