@@ -71,7 +71,7 @@ impl ApplicationScope {
 }
 
 /// Removes the markers of options from a list, and decodes them.
-pub(crate) fn take_options(list: &mut Vec<String>) -> EmitOptions {
+fn take_options(list: &mut Vec<String>) -> EmitOptions {
     let mut options = EmitOptions::default();
     for marker in list.extract_if(.., |it| it.starts_with(MARKER_PREFIX)) {
         decode_option(&mut options, &marker);

@@ -54,12 +54,12 @@ impl Sum for ActionOutcome {
 
 impl Hub {
     /// Queues an action for the shards and subscribed servers, so that later events follow it.
-    /// Returns a future for its outcome. Only a peer of the previous version omits its `time`.
+    /// Returns a future for its outcome.
     pub(crate) async fn start_action(
         &self,
         plane: &DataPlane,
         mut command: ActionCommand,
-        time: Option<ActionTime>,
+        time: ActionTime,
     ) -> impl Future<Output = ActionOutcome> + use<> {
         let mut in_servers = None;
         if command.source == ActionSource::Backend {
@@ -68,7 +68,7 @@ impl Hub {
                 plane,
                 &command.target,
                 &command.action,
-                time.map(|it| it.issued_ms),
+                time.issued_ms,
             );
         }
         command.report_removal(&*plane.client_handler);
@@ -107,7 +107,7 @@ impl Hub {
     async fn send_action_to_shards(
         &self,
         command: Arc<ActionCommand>,
-        time: Option<ActionTime>,
+        time: ActionTime,
     ) -> Vec<oneshot::Receiver<ShardOutcome>> {
         let mut outcomes = Vec::with_capacity(self.shards.len());
         for shard in self.shards.iter() {

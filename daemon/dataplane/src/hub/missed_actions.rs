@@ -130,7 +130,7 @@ fn send(server: &LinkedServer, namespace: &str, command: &SocketCommand) {
             SocketChange::Leave(rooms) => RoomChange::Leave(rooms.clone()),
             SocketChange::Disconnect => RoomChange::Disconnect { close: false },
         },
-        issued_ms: Some(command.period.issued_ms),
+        issued_ms: command.period.issued_ms,
         age_ms: Some(now_ms().saturating_sub(command.period.issued_ms)),
     };
     server.send(MessageToServer::RoomAction(Arc::new(action), NO_REQUEST_ID));

@@ -171,7 +171,7 @@ pub(super) fn start_socket_action(
     plane: &DataPlane,
     target: &SocketSelector,
     action: &SocketAction,
-    issued_ms: Option<u64>,
+    issued_ms: u64,
 ) -> Option<impl Future<Output = ActionOutcome> + use<>> {
     let change = match action {
         SocketAction::Join(rooms) => RoomChange::Join(rooms.clone()),

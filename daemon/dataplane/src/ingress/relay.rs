@@ -21,7 +21,6 @@
 //! | `history_deletion` | deletes a room's history and last values on all nodes |
 //! | `node_summary` | exchanges clocks and room classes, and detects lost forwards |
 //! | `rpc` | requests between nodes, and their dispatch |
-//! | `previous_version` | what only peers of the previous version need |
 //! | `presence` | syncs presence with peers and notifies clients |
 //! | `replication` | replicates sessions, users, admins, keys and cookie secrets |
 //! | `sessions` | looks up sessions that have not been replicated here yet |
@@ -50,7 +49,6 @@ mod node_handle;
 mod node_summary;
 pub(super) mod offline_clients;
 mod presence;
-mod previous_version;
 mod proxied_request;
 mod pubsub;
 pub(super) mod query;

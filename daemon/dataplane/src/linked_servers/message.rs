@@ -117,8 +117,8 @@ pub struct RoomAction {
     pub excluded_rooms: Vec<String>,
     /// The change to apply to the selected sockets.
     pub change: RoomChange,
-    /// When the backend called, in Unix milliseconds. A peer of the previous version may omit it.
-    pub issued_ms: Option<u64>,
+    /// When the backend called, in Unix milliseconds.
+    pub issued_ms: u64,
     /// The time since then, if this is a stored action that the server may have missed.
     pub age_ms: Option<u64>,
 }

@@ -29,7 +29,7 @@ pub(super) struct ReportedRooms {
 impl Peers {
     /// Tells a peer that its emits to `rooms` outpace their members here.
     pub(crate) fn report_lagging_rooms(&self, peer: &str, rooms: impl Iterator<Item = RoomKey>) {
-        if let Some(cluster) = self.cluster().filter(|it| !it.runs_previous_version(peer)) {
+        if let Some(cluster) = self.cluster() {
             let keys = rooms.flat_map(|it| it.0.to_be_bytes());
             let frame = Vec::from_iter([tag::LAGGING_ROOMS].into_iter().chain(keys));
             cluster.forward_frame(cluster.mask_of_peer(peer), &frame);

@@ -263,10 +263,10 @@ async fn start_locally(
         .to_stored_command()
         .map(|it| local.recovery_service.store_commands(vec![it]));
     let issued_ms = action.period.map(|it| it.issued_ms).or(action.issued_ms);
-    let time = issued_ms.map(|issued_ms| ActionTime {
-        issued_ms,
+    let time = ActionTime {
+        issued_ms: issued_ms.unwrap_or_else(now_ms),
         is_unconfirmed: action.is_unconfirmed,
-    });
+    };
     let applied = local.hub.start_action(local, action.command, time).await;
     async move {
         let mut outcome = applied.await;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use tidings_codec::{Decode, Encode};
 
-use super::previous_version;
 use crate::{
     hub::LocalNode,
     linked_servers::{LinkedServers, message::MessageToServer},
@@ -132,9 +131,6 @@ pub(super) async fn receive_server_message(
             let commits = frame::read_dependencies(&mut body).ok_or(FrameDecodeError)?;
             local.hub.expect_commits(local, from, commits).await;
             local.hub.fence_action(from).await;
-        }
-        Some(previous_version::ACTION_RECIPIENT_ID) => {
-            previous_version::receive_server_action(local, &body).await?;
         }
         _ => message.deliver_locally(&local.linked_servers, sequence),
     }

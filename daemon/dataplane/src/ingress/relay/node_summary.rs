@@ -13,7 +13,6 @@ use tidings_common::{backoff::Backoff, clock::now_ms};
 
 use super::{
     ClusterRelay,
-    previous_version::CapabilityList,
     rpc::{PeerRequest, request_peer},
 };
 use crate::{
@@ -44,8 +43,6 @@ pub(super) struct NodeSummary {
     formerly_recoverable: Vec<(RoomPattern, u64)>,
     /// See `Cluster::forwarding_epoch`.
     forwarding_epoch: Option<(u64, u64)>,
-    #[serde(flatten)]
-    capabilities: CapabilityList,
 }
 
 impl ClusterRelay {
@@ -112,7 +109,6 @@ pub(super) fn build_summary(local: &LocalNode, peer: &str) -> NodeSummary {
             .and_then(|it| it.forwarding_epoch(peer)),
         clock_ns: local.peers.clock.now_ns(),
         system_time_ms: now_ms(),
-        capabilities: CapabilityList::own(),
     }
 }
 

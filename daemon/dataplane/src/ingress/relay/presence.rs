@@ -62,8 +62,7 @@ impl ClusterRelay {
         };
         let presence = &local.room_index.presence;
         let own_seq = presence.last_seq();
-        let mut peers = cluster.live_peer_names();
-        peers.retain(|it| !cluster.runs_previous_version(it));
+        let peers = cluster.live_peer_names();
         let request = PeerRequest::GetPresencePosition;
         let (positions, unresponsive) =
             request_peers::<LogPosition>(cluster, &peers, &request, REQUEST_TIMEOUT).await;

@@ -21,7 +21,6 @@ use super::{
     },
     node_summary::{NodeSummary, apply_summary, build_summary},
     presence::LogPosition,
-    previous_version::ActionRequest,
     rebalance::RebalanceRequest,
     replication::SyncRequest,
 };
@@ -66,9 +65,6 @@ pub(super) enum PeerRequest {
     ConfirmAction(PeerAction),
     /// Returns the connections behind each recipient.
     FindAudiences(Arc<[Recipient]>),
-    /// Applies an action for a peer of the previous version.
-    #[serde(rename = "Act")]
-    ApplySocketAction(ActionRequest),
     /// Returns the session with this id, if it is valid.
     #[serde(rename = "Session")]
     GetSession { id: String },
@@ -84,9 +80,6 @@ pub(super) enum PeerRequest {
         /// For each room, the version up to which values are of no use to the requester.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         known_versions: Vec<u64>,
-        /// Always set, and read only by the previous version.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        shares_contents: bool,
     },
     /// Drops outdated values of conflated rooms.
     InvalidateLatestValues(Vec<Invalidation>),
@@ -158,12 +151,9 @@ impl ClusterRelay {
                     .respond_to_sync_request(&from.name, request)
                     .await
             }
-            // The previous version takes an empty response to these for a lack of support.
             (Ok(PeerRequest::ExchangeServerLists(list)), _) => {
                 encode_json(&self.exchange_server_lists(from, list))
             }
-            // The peer asks again until this node has a summary.
-            (Ok(PeerRequest::ExchangeSummaries(_)), None) => encode_json(&()),
             (Ok(PeerRequest::PrepareHistoryDeletion), _) => encode_json(&self.peers.clock.now_ns()),
             (Ok(PeerRequest::Rebalance(request)), _) => {
                 self.rebalancer.handle_request(request).await
@@ -209,10 +199,6 @@ impl ClusterRelay {
             PeerRequest::ListRooms { namespace } => {
                 encode_json(&hub.room_member_counts(&namespace).await)
             }
-            PeerRequest::ApplySocketAction(request) => {
-                let count = request.apply(&local);
-                count.await.as_ref().map(encode_json).unwrap_or_default()
-            }
             PeerRequest::MatchSubscriptions { user, rooms } => {
                 encode_json(&local.limits.match_subscriptions(&user, rooms))
             }
@@ -229,7 +215,6 @@ impl ClusterRelay {
             PeerRequest::GetLatestValues {
                 rooms,
                 known_versions,
-                ..
             } => {
                 let (values, bytes) = find_newer_values(&local, &rooms, known_versions);
                 offload_if_large(bytes, move || encode_json(&values))
@@ -407,8 +392,8 @@ mod tests {
     proptest! {
         #[test]
         fn decode_memory_is_bounded(
-            fields in json_text_strategy(&["target", "act", "rooms", "limit", "namespace", "id", "page", "args", "event", "Push", "records", "Records", "windows"]),
-            kind in "(Sockets|Page|Rooms|Act|Session|Latest|ServerEvent|Presence|Sync)"
+            fields in json_text_strategy(&["target", "command", "action", "rooms", "limit", "namespace", "id", "page", "args", "event", "Push", "records", "Records", "windows"]),
+            kind in "(Sockets|Page|Rooms|ConfirmAction|Session|Latest|ServerEvent|Presence|Sync)"
                 .prop_map(|kind| format!("{{\"{kind}\":")),
         ) {
             let request = kind + &fields + "}";

@@ -58,14 +58,6 @@ impl RecoveryService {
         self.store.sync_before_reply().await
     }
 
-    /// Stores commands that a peer has encoded. They apply once this returns.
-    pub(crate) async fn store_encoded_commands(
-        &self,
-        records: Vec<ReplicatedRecord>,
-    ) -> Result<(), StoreError> {
-        write_records(&self.store, records).await
-    }
-
     /// Returns the commands of `subjects`, among others.
     pub(crate) async fn list_socket_commands(
         &self,

@@ -30,7 +30,7 @@ pub(crate) struct PresenceChangePage {
     /// Each changed user, and whether the user is now present.
     #[serde(rename = "changes")]
     users: Vec<(UserInRoom, bool)>,
-    /// Each other changed entry, and whether it is now present. The previous version ignores them.
+    /// Each other changed entry, and whether it is now present.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     entries: Vec<(PresenceEntry, bool)>,
 }

@@ -57,13 +57,13 @@ impl ShardState {
     pub(crate) fn apply_socket_action(
         &mut self,
         command: &ActionCommand,
-        time: Option<ActionTime>,
+        time: ActionTime,
     ) -> (usize, Vec<oneshot::Receiver<()>>) {
         let found = self.queries().find_action_targets(command);
         command.cancel_pending_joins(&mut self.removal_log);
-        match time.filter(|it| it.is_unconfirmed || !self.overtaking_commands.is_empty()) {
-            Some(time) => self.apply_action_after_outage(&found, &command.action, time),
-            None => self.apply_action_to_sockets(&found, &command.action),
+        match time.is_unconfirmed || !self.overtaking_commands.is_empty() {
+            true => self.apply_action_after_outage(&found, &command.action, time),
+            false => self.apply_action_to_sockets(&found, &command.action),
         }
         let joined = found.iter().filter(|_| command.action.is_join());
         let commits =

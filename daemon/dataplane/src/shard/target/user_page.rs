@@ -16,7 +16,7 @@ pub struct UserPageQuery {
     pub after: Option<String>,
     /// Maximum number of users whose sockets are described.
     pub limit: usize,
-    /// Whether the users of other pages are only counted. The previous version needs their names.
+    /// Always set, and read only by the previous version, which otherwise names all its users.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub counts_by_hash: bool,
 }
@@ -24,7 +24,7 @@ pub struct UserPageQuery {
 /// The result of a [`UserPageQuery`] on some shards or nodes.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct UserPage {
-    /// The page's users. Without `counts_by_hash`, those of all pages.
+    /// The page's users.
     pub users: BTreeSet<Arc<str>>,
     /// A hash of each user of any page. Counts would not add up, because a user can be on several nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -57,13 +57,9 @@ impl UserPageQuery {
         page: BTreeSet<Arc<str>>,
         sockets: Vec<SocketInfo>,
     ) -> UserPage {
-        let (users, user_hashes) = match self.counts_by_hash {
-            true => (page, users.map(hash_user).collect()),
-            false => (users.cloned().collect(), Vec::new()),
-        };
         UserPage {
-            users,
-            user_hashes,
+            users: page,
+            user_hashes: users.map(hash_user).collect(),
             sockets,
         }
     }
@@ -80,13 +76,9 @@ impl UserPageQuery {
         all.sockets
             .retain(|it| it.user.as_deref().is_some_and(|user| page.contains(user)));
         all.sockets.sort_by(|a, b| a.id.cmp(&b.id));
-        if self.counts_by_hash {
-            // A peer of the previous version sends names only.
-            all.user_hashes.extend(all.users.iter().map(hash_user));
-            all.user_hashes.sort_unstable();
-            all.user_hashes.dedup();
-            all.users = page;
-        }
+        all.user_hashes.sort_unstable();
+        all.user_hashes.dedup();
+        all.users = page;
         all
     }
 }
@@ -101,23 +93,20 @@ mod tests {
 
     #[test]
     fn parts_name_only_their_page_and_each_user_counts_once() {
-        let query = |counts_by_hash| UserPageQuery {
+        let query = UserPageQuery {
             target: SocketSelector::all(),
             after: Some("b".into()),
             limit: 2,
-            counts_by_hash,
+            counts_by_hash: true,
         };
-        let part = |counts_by_hash, names: &str| {
-            let (query, users) = (
-                query(counts_by_hash),
-                Vec::from_iter(names.split(' ').map(Arc::from)),
-            );
+        let part = |names: &str| {
+            let users = Vec::from_iter(names.split(' ').map(Arc::from));
             query.build_part(users.iter(), query.select(users.iter()), Vec::new())
         };
         let names = |page: &UserPage| Vec::from_iter(page.users.iter().cloned()).join(" ");
-        let new = part(true, "g f a e e b c");
-        assert_eq!(names(&new), "c e");
-        let merged = query(true).merge([new, part(true, "a d h"), part(false, "g i")]);
+        let first = part("g f a e e b c");
+        assert_eq!(names(&first), "c e");
+        let merged = query.merge([first, part("a d h"), part("g i")]);
         assert_eq!((&*names(&merged), merged.user_hashes.len()), ("c d", 9));
     }
 }

@@ -121,7 +121,6 @@ async fn fetch_values(
     let request = PeerRequest::GetLatestValues {
         rooms: rooms.to_vec(),
         known_versions: rooms.iter().map(version).collect(),
-        shares_contents: true,
     };
     let names = cluster.live_peer_names();
     let requests = names

@@ -16,9 +16,6 @@ use crate::{
 pub(in crate::ingress::relay) struct PeerLatestValue {
     namespace: String,
     room: Arc<str>,
-    /// Unused, but the previous version requires it.
-    #[serde(default)]
-    age_ms: u64,
     version: u64,
     /// Begins with the markers of the event's `EncodingOptions`.
     #[serde(default, rename = "except", skip_serializing_if = "Vec::is_empty")]
@@ -62,7 +59,6 @@ impl PageEncoder {
         let mut encoded = PeerLatestValue {
             namespace: namespace.to_string(),
             room: emit.rooms[0].clone(),
-            age_ms: 0,
             version: value.version,
             excluded_rooms: Vec::new(),
             encoded_event: Vec::new(),
