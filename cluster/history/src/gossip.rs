@@ -7,7 +7,6 @@ use tidings_cluster::extension::{
     DATA_ID_GOSSIP_KEY, DEPARTED_DATA_ID_GOSSIP_KEY, FORGOTTEN_DATA_ID_KEY_PREFIX, GossipEntries,
 };
 use tidings_cluster::link_quality::LossLevel;
-use tidings_cluster::previous_version::HISTORY_FLAG_KEYS;
 
 use crate::packet_loss::LinkReport;
 use crate::slots::{EpochId, NodeId, OwnershipClaim, RosterId, SlotNo};
@@ -105,7 +104,6 @@ impl NodeGossipState {
                 self.availability.gossip_value().to_owned(),
             ),
         ];
-        entries.extend(HISTORY_FLAG_KEYS.map(|key| entry(key, GOSSIP_TRUE_VALUE.to_owned())));
         entries.extend(
             self.has_bad_disk
                 .then(|| entry(BAD_DISK_KEY, GOSSIP_TRUE_VALUE.to_owned())),

@@ -237,7 +237,7 @@ impl NodeContext {
         });
     }
 
-    /// Sends the agreed roster, if there is one. A 0.4 node of another cluster would give up its own.
+    /// Sends the agreed roster, if there is one, unless `to` belongs to another cluster.
     pub(super) fn send_roster(&mut self, to: NodeId) {
         if let Some(roster) = self.membership.agreed_roster.clone()
             && !self.is_foreign(to)

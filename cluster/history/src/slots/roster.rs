@@ -69,7 +69,7 @@ impl RosterId {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AgreedRoster {
     pub id: RosterId,
-    /// Creation time of version 1, in Unix milliseconds. Only 0.4 reads it.
+    /// Creation time of version 1, in Unix milliseconds. Unused, but part of the stored format.
     pub cluster_created_at_ms: u64,
     /// Nodes that count towards a quorum and hold slots.
     pub voters: BTreeSet<NodeId>,

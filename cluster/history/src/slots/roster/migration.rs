@@ -38,8 +38,7 @@ impl NodeContext {
         nodes
     }
 
-    /// Whether this node should propose version 1. Every voter does, because one that runs 0.4 only
-    /// accepts.
+    /// Whether this node should propose version 1. Every voter does, wherever it ranks.
     pub(super) fn is_migration_due(&self) -> bool {
         self.is_provisional_voter()
             && !self.is_standalone

@@ -148,20 +148,16 @@ fn roster_of_another_cluster_is_neither_announced_nor_adopted() {
     assert_eq!(*node.membership(), before);
 }
 
-/// A node that runs 0.4 proposes nothing below its configured size, wherever it ranks.
 #[test]
 fn provisional_voters_agree_on_a_roster_below_the_configured_size() {
-    for old_node in [None, Some(FIRST), Some(SECOND)] {
-        let mut cluster = start_blank_nodes(2);
-        for (id, node) in &mut cluster.nodes {
-            node.load_membership(provisional([1, 2]));
-            node.node_context.is_standalone = old_node == Some(*id);
-        }
-        cluster.run_for(3000);
-        let [first, second] = [FIRST, SECOND].map(|id| cluster.node(id).membership().clone());
-        assert_eq!(first.agreed_roster, second.agreed_roster);
-        assert_eq!((first.roster_id().version, first.voter_count()), (1, 2));
+    let mut cluster = start_blank_nodes(2);
+    for node in cluster.nodes.values_mut() {
+        node.load_membership(provisional([1, 2]));
     }
+    cluster.run_for(3000);
+    let [first, second] = [FIRST, SECOND].map(|id| cluster.node(id).membership().clone());
+    assert_eq!(first.agreed_roster, second.agreed_roster);
+    assert_eq!((first.roster_id().version, first.voter_count()), (1, 2));
 }
 
 #[test]
