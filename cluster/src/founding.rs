@@ -74,7 +74,7 @@ pub enum Standing {
         /// Whether the founder is the only voter that the cluster has had, as far as the node knows.
         is_new: bool,
     },
-    /// The node belongs to a cluster whose id it does not know or, in version 0.4, does not tell.
+    /// The node belongs to a cluster whose id it does not know.
     Unidentified,
 }
 

@@ -17,7 +17,7 @@ use chitchat::{
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use crate::{net::ClusterCore, previous_version};
+use crate::net::ClusterCore;
 
 /// Interval of gossip rounds and failure detection. This is most of an idle node's CPU cost.
 pub(crate) const GOSSIP_INTERVAL: Duration = Duration::from_millis(400);
@@ -82,12 +82,8 @@ impl GossipSocket {
 
 #[async_trait]
 impl Socket for GossipSocket {
-    async fn send(&mut self, to: SocketAddr, mut message: ChitchatMessage) -> anyhow::Result<()> {
+    async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let core = &self.core;
-        let is_supported = core.is_version_supported_at(to);
-        if !is_supported {
-            previous_version::clear_gossip(&mut message);
-        }
         let is_needed = match &message {
             // chitchat would dial every dead node that it remembers.
             ChitchatMessage::Syn { .. } if self.is_retired(to) => false,
@@ -110,7 +106,7 @@ impl Socket for GossipSocket {
             let bytes = core.departed_nodes().filter_outgoing_digest(to, bytes);
             core.send_gossip(to, Bytes::from(bytes))
         };
-        if is_syn_ack && is_sent && is_supported {
+        if is_syn_ack && is_sent {
             self.recently_answered_peers
                 .record_answer(to, self.last_received_at_ms);
         }

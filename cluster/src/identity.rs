@@ -23,10 +23,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use crate::{
-    key::{ClusterKey, KeyError},
-    previous_version::FRESH_CERTIFICATE_UNIT,
-};
+use crate::key::{ClusterKey, KeyError};
 
 /// Validity period of a node certificate.
 pub(crate) const CERT_LIFETIME: Duration = Duration::from_secs(24 * 3600);
@@ -143,7 +140,6 @@ fn issue_certificate(
             .map_err(KeyError::from_certificate_error)?;
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, node);
-    name.push(DnType::OrganizationalUnitName, FRESH_CERTIFICATE_UNIT);
     params.distinguished_name = name;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![

@@ -12,7 +12,6 @@
 //! | `contacts` | PURE: the nodes that this one has met without linking to them |
 //! | `seeds` | discovery, and diagnosis of why a node has not joined |
 //! | `peer_version` | PURE: which versions may be peers |
-//! | [`previous_version`] | what only peers of the previous version need |
 //! | [`compression`] | PURE: DEFLATE, for gossip and for an extension's frames |
 //! | `departed` | PURE: limits how many departed nodes are listed, dialed and gossiped |
 //! | [`extension`] | an application-defined protocol carried by links and gossip |
@@ -56,7 +55,6 @@ mod membership;
 mod net;
 mod node_state;
 mod peer_version;
-pub mod previous_version;
 pub mod proto;
 mod seeds;
 #[cfg(test)]

@@ -158,7 +158,6 @@ pub(crate) async fn run_gossip_sync(core: Arc<ClusterCore>, gossip: Arc<Chitchat
             continue;
         }
         let members = gossip.with_chitchat(|chitchat| {
-            record_versions(&core, chitchat);
             let mut members = other_gossip_members(chitchat);
             let has_left = |it: &GossipMember| has_announced_shutdown(chitchat, it);
             listening_until_ms = core.state_machine().excuse_silence_after_pause(
@@ -202,14 +201,6 @@ fn other_gossip_members(chitchat: &Chitchat) -> Vec<GossipMember> {
     peers
         .map(|(id, state)| to_gossip_member(id, state, live.contains(id)))
         .collect()
-}
-
-fn record_versions(core: &ClusterCore, chitchat: &Chitchat) {
-    let versions = chitchat.node_states().iter().filter_map(|(id, state)| {
-        let node = (id.node_id.clone(), id.generation_id);
-        Some((node, state.get(VERSION_GOSSIP_KEY)?.into()))
-    });
-    core.gossiped_versions.replace(versions.collect());
 }
 
 fn has_announced_shutdown(chitchat: &Chitchat, member: &GossipMember) -> bool {

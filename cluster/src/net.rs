@@ -74,7 +74,6 @@ use crate::{
     extension::PeerGossip,
     node_state::LocalGossipState,
     peer_version::RefusedPeers,
-    previous_version::GossipedVersions,
     proto::{Hello, LinkId, Node, NodeSettings, RoomKey},
 };
 pub use client_tunnel::ClientTunnel;
@@ -153,7 +152,6 @@ pub(crate) struct ClusterCore {
     /// Addresses of former peers, which discovery contacts in addition to the seeds.
     pub(crate) remembered_addresses: watch::Sender<Vec<SocketAddr>>,
     departed_nodes: Mutex<DepartedNodes>,
-    pub(crate) gossiped_versions: GossipedVersions,
     refused_peers: Mutex<RefusedPeers>,
     /// No other lock may be taken while this one is held.
     pub(crate) contacts: Mutex<Contacts>,
@@ -250,7 +248,6 @@ impl ClusterCore {
             cluster_join_problems: watch::Sender::default(),
             remembered_addresses: watch::Sender::default(),
             departed_nodes: Mutex::default(),
-            gossiped_versions: GossipedVersions::default(),
             refused_peers: Mutex::default(),
             contacts: Mutex::new(Contacts::new(config.standing)),
             survey_notify: Notify::new(),

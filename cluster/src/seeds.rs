@@ -271,7 +271,7 @@ fn describe_founding_wait(core: &ClusterCore, has_peers: bool) -> Option<String>
         Some(obstacle) => Some(obstacle.clone()),
         None if awaits_roster && has_peers => Some(
             "waiting for the cluster's roster; start the node that founded it, or run `tidings cluster \
-             reset` here if that node is lost. Nodes of 0.4 below cluster.size must be upgraded first"
+             reset` here if that node is lost"
                 .to_owned(),
         ),
         None if has_peers || blank_names.is_empty() => None,

@@ -31,7 +31,6 @@ pub(super) async fn dial_and_run_link(core: Arc<ClusterCore>, address: SocketAdd
         core.update_state_machine(|node, now| node.on_dial_failed(address, now, random_u64()));
         return;
     }
-    core.spawn_version_check(&hello, &connection);
     let (link, gossip) = OutboundLink::new(core.next_link_id(), hello, connection);
     // Register the link before the state machine can emit actions for it.
     core.add_link(link.id, Link::Outbound(link.clone()));

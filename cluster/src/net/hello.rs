@@ -10,11 +10,13 @@ use tidings_codec::{Decode, Encode};
 
 use crate::contacts::Introduction;
 use crate::founding::{ClusterId, Standing};
-use crate::previous_version;
 use crate::proto::{Hello, LinkRejection};
 
 /// Maximum size of an encoded hello.
 const MAX_HELLO_BYTES: usize = 4096;
+
+/// A byte of the hello that no supported version interprets.
+const RESERVED_BYTE: u8 = 0b11;
 
 /// Timeout of the hello exchange that opens a link.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -153,7 +155,7 @@ fn decode_greeting(buf: &mut Bytes) -> Option<(Hello, Introduction)> {
     let hello = decode_hello(buf)?;
     let take_flag = |buf: &mut Bytes| buf.try_get_u8().ok().map(|it| it != 0);
     let standing = match buf.try_get_u8() {
-        // The previous version sends no introduction.
+        // A probe sends no introduction, nor does a node that is too old.
         Err(_) => return Some((hello, Introduction::new(Standing::Unidentified))),
         Ok(0) => Standing::Undecided,
         Ok(1) => Standing::Blank {
@@ -182,7 +184,7 @@ fn encode_hello(hello: &Hello) -> Bytes {
     bytes.put_length_prefixed::<u16>(hello.node_name.as_bytes());
     bytes.put_u64(hello.generation);
     bytes.put_length_prefixed::<u16>(hello.address.to_string());
-    bytes.put_u8(previous_version::HELLO_FLAGS);
+    bytes.put_u8(RESERVED_BYTE);
     bytes.put_length_prefixed::<u16>(&hello.cluster_label);
     if let Some(version) = &hello.program_version {
         bytes.put_length_prefixed::<u16>(version.as_bytes());
@@ -202,7 +204,7 @@ fn decode_hello(buf: &mut Bytes) -> Option<Hello> {
     let node_name = buf.take_string::<u16>()?.into();
     let generation = buf.try_get_u64().ok()?;
     let address = buf.take_string::<u16>()?.parse().ok()?;
-    let implied_version = previous_version::version_implied_by_flags(buf.try_get_u8().ok());
+    let _reserved = buf.try_get_u8();
     Some(Hello {
         cluster_name,
         protocol_version,
@@ -210,10 +212,7 @@ fn decode_hello(buf: &mut Bytes) -> Option<Hello> {
         generation,
         address,
         cluster_label: take_optional(buf)?.unwrap_or_default(),
-        program_version: take_optional(buf)?
-            .as_deref()
-            .or(implied_version)
-            .map(Arc::from),
+        program_version: take_optional(buf)?.map(Arc::from),
     })
 }
 
@@ -307,14 +306,14 @@ mod tests {
         let without_version = buf.strip_suffix(b"\0\x050.5.0").unwrap().len();
         let without_label = without_version - b"\0\x04live".len();
         let without_flags = without_label - 1;
-        for (len, label, version) in [
-            (without_version, "live", None),
-            (without_label, "", None),
-            (without_flags, "", Some("0.1")),
+        for (len, label) in [
+            (without_version, "live"),
+            (without_label, ""),
+            (without_flags, ""),
         ] {
             let older = decode_hello(&mut buf.slice(..len)).unwrap();
             assert_eq!(older.cluster_label, label);
-            assert_eq!(older.program_version.as_deref(), version);
+            assert_eq!(older.program_version, None);
         }
         for len in 0..without_flags {
             assert_eq!(decode_hello(&mut buf.slice(..len)), None);

@@ -105,7 +105,6 @@ async fn handle_connection(core: Arc<ClusterCore>, incoming: Incoming) {
             return connection.close(0_u32.into(), b"");
         }
     };
-    core.spawn_version_check(&theirs, &connection);
     let why = tokio::select! {
         result = hello::respond_to_hello(send, Ok((&own, &own_introduction))) => match result {
             Ok(()) => read_link_until_lost(&core, id, &theirs, &connection).await.to_string(),
@@ -163,7 +162,7 @@ async fn read_link_until_lost(
                     let (core, theirs, peer) = (core.clone(), theirs.clone(), peer.clone());
                     let (connection, gate) = (connection.clone(), gate.clone());
                     tasks.spawn(async move {
-                        if let Err(error) = read_uni_stream(&core, id, &theirs, peer, &connection, &gate, stream).await
+                        if let Err(error) = read_uni_stream(&core, id, &theirs, peer, &gate, stream).await
                             && error.kind() == io::ErrorKind::InvalidData
                         {
                             tracing::warn!(peer = %theirs.node_name, %error, "a peer violated the link protocol; closing its link");
@@ -175,13 +174,8 @@ async fn read_link_until_lost(
             },
             stream = connection.accept_bi() => match stream {
                 Ok((send, receive)) => {
-                    let (core, theirs, peer) = (core.clone(), theirs.clone(), peer.clone());
-                    let (link, gate) = (connection.clone(), gate.clone());
-                    tasks.spawn(async move {
-                        if core.wait_for_version_check(&theirs, &link).await {
-                            handle_bi_stream(core, peer, gate, send, receive).await;
-                        }
-                    });
+                    let (core, peer, gate) = (core.clone(), peer.clone(), gate.clone());
+                    tasks.spawn(handle_bi_stream(core, peer, gate, send, receive));
                     if tasks.len() > streams as usize / 2 && streams < MAX_BI_STREAMS {
                         streams *= 2;
                         connection.set_max_concurrent_bi_streams(streams.into());
@@ -202,13 +196,11 @@ async fn read_uni_stream(
     id: LinkId,
     theirs: &Hello,
     peer: Peer,
-    connection: &Connection,
     gate: &FrameGate,
     mut stream: RecvStream,
 ) -> io::Result<()> {
     match read_stream_kind(&mut stream).await? {
         CONTROL_STREAM_KIND => read_control_stream(core, id, stream).await,
-        EXTENSION_STREAM_KIND if !core.wait_for_version_check(theirs, connection).await => Ok(()),
         EXTENSION_STREAM_KIND if !gate.wait(core, &peer).await => Ok(()),
         GOSSIP_STREAM_KIND => {
             core.deliver_gossip(theirs, read_gossip(stream).await?)

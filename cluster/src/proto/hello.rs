@@ -25,7 +25,7 @@ pub(crate) struct Hello {
     pub generation: u64,
     /// The node's advertised address, which may differ from the link's source address.
     pub address: SocketAddr,
-    /// The version of the sender's program. Versions before 0.5 send none.
+    /// The version of the sender's program. Probes and versions before 0.5 send none.
     pub program_version: Option<Arc<str>>,
 }
 

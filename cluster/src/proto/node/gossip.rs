@@ -43,11 +43,6 @@ impl Node {
         self.find_link_to_address(address).is_some()
     }
 
-    /// Returns the hello of the node that gossip to `address` would reach.
-    pub(crate) fn hello_at_address(&self, address: SocketAddr) -> Option<&Hello> {
-        Some(&self.outbound_links[self.find_link_to_address(address)?].peer_hello)
-    }
-
     /// Returns the link for an answer to the gossip of the node that sent `hello`, or else requests
     /// one. Without a link, that gossip must be ignored.
     pub(crate) fn route_gossip_answer(&mut self, hello: &Hello, now_ms: u64) -> Option<LinkId> {
