@@ -12,9 +12,8 @@ use crate::text_file;
 pub struct SecretFile {
     /// The secret, without a byte-order mark or surrounding whitespace.
     pub text: String,
-    /// Whether the file started with a UTF-8 byte-order mark, which earlier releases treated as
-    /// part of the secret.
-    pub has_bom: bool,
+    /// Whether the file started with a UTF-8 byte-order mark.
+    has_bom: bool,
 }
 
 impl SecretFile {

@@ -261,15 +261,7 @@ pub(super) const BOOLEAN_TYPE: ValueType<bool> = ValueType {
 pub(super) const LOG_LEVEL_TYPE: ValueType<String> = ValueType::new_text(
     "off, error, warn, info, debug or trace, or directives such as \
      \"info,tidings::shard=debug\"",
-    |raw| {
-        let filter = parse_validated_string(raw, is_log_filter)?;
-        match filter.split(',').find(|it| has_removed_log_target(it)) {
-            Some(it) => Err(InvalidValue(Some(format!(
-                "the module in {it:?} no longer exists"
-            )))),
-            None => Ok(filter),
-        }
-    },
+    |raw| parse_validated_string(raw, is_log_filter),
 );
 
 pub(super) const OPTIONAL_ASCII_NAME_TYPE: ValueType<String> = ValueType::new_text(
@@ -483,22 +475,6 @@ fn is_log_filter(text: &str) -> bool {
             Some((target, level)) => !target.is_empty() && is_level(level),
             None => is_level(directive),
         })
-}
-
-/// Returns whether a directive names a crate or module that 0.4 accepted, and that would now match
-/// nothing.
-fn has_removed_log_target(directive: &str) -> bool {
-    const REMOVED_MODULES: &str =
-        "app backends board cluster idle link linked notes pubsub recurring refusals relay";
-    let target = directive.trim().split(['=', '[']).next();
-    let mut path = target.unwrap_or_default().split("::");
-    match (path.next(), path.next()) {
-        (Some("tidings_base" | "tidings_plane"), _) => true,
-        (Some("tidings" | "tidings_common" | "tidings_dataplane"), Some(module)) => {
-            REMOVED_MODULES.split(' ').any(|it| it == module)
-        }
-        _ => false,
-    }
 }
 
 fn parse_secret(text: &str) -> Result<Secret, InvalidValue> {

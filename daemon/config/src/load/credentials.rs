@@ -60,7 +60,7 @@ impl ConfigLoader {
                             self.problems.add_warning(format!("{name}: {message}"));
                         }
                         match read_as {
-                            CredentialFormat::ListOfLines => parse_secret_lines(&file),
+                            CredentialFormat::ListOfLines => parse_secret_lines(&file.text),
                             _ => Value::from(file.text),
                         }
                     })
@@ -103,16 +103,8 @@ impl ConfigLoader {
 }
 
 /// Parses cookie secrets, one per line.
-///
-/// An earlier release treated a byte-order mark as part of the first secret, so that variant is
-/// appended to keep its cookies valid.
-fn parse_secret_lines(file: &SecretFile) -> Value {
-    let lines = file.text.split(['\r', '\n']).map(str::trim);
-    let mut lines: Vec<String> = lines
-        .filter(|line| !line.is_empty())
-        .map(str::to_owned)
-        .collect();
-    let with_bom = lines.first().filter(|_| file.has_bom);
-    lines.extend(with_bom.map(|first| format!("\u{feff}{first}")));
+fn parse_secret_lines(text: &str) -> Value {
+    let lines = text.split(['\r', '\n']).map(str::trim);
+    let lines: Vec<_> = lines.filter(|line| !line.is_empty()).collect();
     lines.into()
 }

@@ -41,9 +41,6 @@ pub(super) fn check_suspicious_value<T>(
         let is_reported = matches!(location.source, SettingSource::Env(_))
             && StrayEnvSyntax::detect(&text).is_some();
         let is_checked = key.secret && !is_path && !is_reported;
-        // A credential's byte-order mark has already been reported.
-        let is_checked =
-            is_checked && (location.source == SettingSource::File || !text.starts_with('\u{feff}'));
         let warning = match finding {
             Some(UnexpandedShellSyntax::Reject(reason)) => return Some(reason),
             Some(UnexpandedShellSyntax::Warn(message)) => Some(message),

@@ -28,15 +28,10 @@ fn parse_address(text: &str) -> SocketAddr {
 }
 
 #[test]
-fn removed_log_targets_are_refused() {
-    let errors = |level: &str| config_error_messages("", &[("TIDINGS_LOG", level)]).join("\n");
-    for directive in ["tidings::relay::rpc=debug", "tidings_plane=off"] {
-        let message = errors(&format!("info,{directive}"));
-        let reason = format!("the module in {directive:?} no longer exists");
-        assert!(message.contains(&reason), "{message}");
-    }
-    let current = "tidings::hub=debug,tidings_cluster=debug,hyper::idle=off";
-    assert_eq!(errors(current), "");
+fn log_level_accepts_directives() {
+    let level = "info,tidings::hub=debug,tidings_cluster=debug,hyper::idle=off";
+    let config = load_config("", &[("TIDINGS_LOG", level)]).unwrap();
+    assert_eq!(config.log.level, level);
 }
 
 #[test]
@@ -1148,12 +1143,7 @@ fn secret_file_is_stripped_of_bom_and_newline() {
         (&config.auth.api_key, &config.hooks[0].secret),
         (&secret, &secret)
     );
-    // Cookies that an earlier release signed with the byte-order mark stay valid.
-    let signing = [
-        Secret::new(SECRET),
-        Secret::new(format!("\u{feff}{SECRET}")),
-    ];
-    assert_eq!(config.auth.secrets, signing);
+    assert_eq!(config.auth.secrets, [Secret::new(SECRET)]);
     let marks = config
         .load_warnings
         .iter()
