@@ -363,7 +363,7 @@ export class Link extends EventEmitter<Events> {
 
   /** Leaves before `ready`, and tries again later, because the node may have been upgraded by then. */
   private refuseOldNode(socket: WebSocket, { version }: Hello): void {
-    this.fail(socket, new Error(`the node at ${this.place} runs Tidings ${version}, but this package needs 0.4 or later. Upgrade the node`));
+    this.fail(socket, new Error(`the node at ${this.place} runs Tidings ${version}, but this package needs 0.5 or later. Upgrade the node`));
     this.delayRetry();
     socket.close();
     this.lost(socket, BROKEN, "");

@@ -195,9 +195,9 @@ export type ToNode =
 /** The protocol that is spoken here. */
 export const PROTOCOL = 5;
 
-/** Returns whether a node is older than 0.4, which this package does not support. */
+/** Returns whether a node is older than 0.5, which this package does not support. */
 export function isTooOld({ version }: Hello): boolean {
-  return /^0\.[0-3]\./.test(version);
+  return /^0\.[0-4]\./.test(version);
 }
 
 /** The `path` by which nodes recognize an adapter. No client can request it. */

@@ -43,10 +43,10 @@ const [oldNode] = await once(nodes, "connection");
 await logged("it answered 503");
 
 // A node that is too old is reported, gets no `ready`, and is tried again.
-oldNode.on("message", () => assert.fail("the package has sent a message to a node of 0.3.0"));
-oldNode.send(encode([{ hello: { protocol: 5, node: "n", version: "0.3.0" } }]));
+oldNode.on("message", () => assert.fail("the package has sent a message to a node of 0.4.0"));
+oldNode.send(encode([{ hello: { protocol: 5, node: "n", version: "0.4.0" } }]));
 const [[node], [error]] = await Promise.all([once(nodes, "connection"), once(io.engine, "link_error"), once(oldNode, "close")]);
-assert.match(error.message, /runs Tidings 0\.3\.0, but this package needs 0\.4 or later\. Upgrade the node$/);
+assert.match(error.message, /runs Tidings 0\.4\.0, but this package needs 0\.5 or later\. Upgrade the node$/);
 assert.equal(log.splice(0).length, 1);
 const heard = [];
 node.on("message", (bytes) => heard.push(...decode(bytes)));
