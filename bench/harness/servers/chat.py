@@ -22,12 +22,6 @@ class ChatCluster(ThreeNodes):
     channels = CHANNELS
     settings = DEFAULT_LIMITS
 
-    def gather(self) -> None:
-        if self._read_version().startswith("tidings 0.4."):
-            # Version 0.4 rejects `open`, and needs no such setting.
-            self.channels = self.channels.replace("open = true\n", "")
-        super().gather()
-
     def _read_version(self) -> str:
         return subprocess.check_output([self.program, "--version"], text=True).strip()
 
