@@ -117,6 +117,14 @@ impl ClusterBuilder {
         self.start_on(None).await
     }
 
+    /// Like [`Self::start`], and then waits until the nodes have opened their slots. That work would
+    /// otherwise count against the test's first deadlines.
+    pub async fn start_settled(self) -> RunningCluster {
+        let cluster = self.start().await;
+        cluster.wait_until_slots_settled().await;
+        cluster
+    }
+
     /// Like [`Self::start`], with all traffic between the nodes on an emulated network, which is
     /// perfect at first. Nodes can restart on it, but cannot be added.
     pub async fn start_on_emulated_network(mut self) -> (RunningCluster, Arc<EmulatedNetwork>) {
@@ -300,6 +308,21 @@ impl RunningCluster {
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+    }
+
+    /// Waits until every node has taken over slots, and all slots are fully replicated. In contrast,
+    /// [`Self::wait_for_slot_owners`] can return before a new node has begun to take its share.
+    pub async fn wait_until_slots_settled(&self) {
+        for (name, node) in &self.nodes {
+            let what = format!("{name} owns slots and opens no more");
+            crate::eventually_within(SLOT_ASSIGNMENT_TIMEOUT, &what, async || {
+                let view = node.slot_ownership().await;
+                let figures = &view["figures"];
+                figures["ownedSlots"].as_f64() > Some(0.0) && figures["openingSlots"] == 0.0
+            })
+            .await;
+        }
+        self.wait_for_slot_owners(&self.node_names()).await;
     }
 
     /// Sleeps through the second in which the owners of rate-limit counters send no sums after a

@@ -11,7 +11,9 @@ use tidings_harness::{
 };
 
 async fn start_three_nodes() -> RunningCluster {
-    ClusterBuilder::with_nodes(["a", "b", "c"]).start().await
+    ClusterBuilder::with_nodes(["a", "b", "c"])
+        .start_settled()
+        .await
 }
 
 /// Connects one client per node: alice on a, bob on b, carol on c.
@@ -58,7 +60,7 @@ mod nodes {
 
     #[tokio::test]
     async fn node_joins_without_restarting_others() {
-        let mut cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+        let mut cluster = ClusterBuilder::with_nodes(["a", "b"]).start_settled().await;
         let mut alice = cluster["a"].connect_news_subscriber("alice", "x").await;
         let new_node = cluster.new_member_builder("c").start().await;
         // A ready node has exchanged room interest with its peers.
@@ -70,6 +72,7 @@ mod nodes {
         carol.expect_event("from-a").await;
         cluster.add_node("c", new_node);
         cluster.wait_until_nodes_synced().await;
+        cluster.wait_until_slots_settled().await;
     }
 
     #[tokio::test]
@@ -144,7 +147,7 @@ mod emits {
             .with_config_value("channels.prices.interval", "1ms")
             .with_config_value("channels.prices.params.item", json!({}))
             .with_toml_tables(ALERTS_CHANNEL_CONFIG)
-            .start()
+            .start_settled()
             .await;
         let mut clients = [
             cluster["a"].connect_news_subscriber("alice", "x").await,
@@ -174,7 +177,7 @@ mod emits {
 
     #[tokio::test]
     async fn emits_keep_emitter_order() {
-        let cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+        let cluster = ClusterBuilder::with_nodes(["a", "b"]).start_settled().await;
         let mut bob = cluster["b"].connect_news_subscriber("bob", "x").await;
         let count = 500;
         for n in 0..count {
@@ -200,7 +203,7 @@ mod emits {
     async fn live_emit_does_not_overtake_committed_one() {
         let cluster = ClusterBuilder::with_nodes(["a", "b", "c"])
             .with_toml_tables(ALERTS_CHANNEL_CONFIG)
-            .start()
+            .start_settled()
             .await;
         let mut carol = cluster["c"].connect_as_user("carol").await;
         // A third of these rooms commit without the frozen node.
@@ -240,7 +243,7 @@ mod emits {
 
     #[tokio::test]
     async fn large_arguments_are_forwarded() {
-        let cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+        let cluster = ClusterBuilder::with_nodes(["a", "b"]).start_settled().await;
         let mut bob = cluster["b"].connect_as_user("bob").await;
         let large = "x".repeat(500_000);
         cluster["a"]
@@ -358,7 +361,7 @@ mod interest {
 
     #[tokio::test]
     async fn forwarding_to_node_stops_after_last_subscriber_leaves() {
-        let cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+        let cluster = ClusterBuilder::with_nodes(["a", "b"]).start_settled().await;
         let bob = cluster["b"].connect_news_subscriber("bob", "x").await;
         let mut remaining = cluster["b"].connect_news_subscriber("ben", "y").await;
         let rooms = || async { cluster["a"].peer_status("b").await["rooms"].as_u64() };

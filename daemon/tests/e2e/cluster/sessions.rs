@@ -21,7 +21,7 @@ const NODE_NAMES: [&str; 3] = ["a", "b", "c"];
 /// Starts three nodes that require sessions.
 async fn start_three_nodes() -> RunningCluster {
     let cluster = ClusterBuilder::with_nodes(NODE_NAMES).with_config_value("auth.mode", "session");
-    cluster.start().await
+    cluster.start_settled().await
 }
 
 /// Starts two nodes that require sessions; see `start_third_node`.
@@ -169,7 +169,7 @@ async fn concurrent_lookups_of_unknown_session_are_coalesced() {
         ClusterBuilder::with_nodes(NODE_NAMES).with_config_value("log.level", "info,tidings=debug");
     let cluster = debug
         .with_config_value("auth.mode", "session")
-        .start()
+        .start_settled()
         .await;
     let unknown = SessionCreds {
         session_id: "nobodys".to_owned(),
@@ -273,6 +273,7 @@ mod revocation {
         // A session created afterwards is valid on all nodes.
         let new = cluster["b"].create_session("alice").await;
         connect_to_each_node(&cluster, &new).await;
+        cluster.wait_until_slots_settled().await;
     }
 
     #[tokio::test]
