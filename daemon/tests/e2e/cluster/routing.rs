@@ -328,11 +328,29 @@ mod interest {
             .expect("a number")
     }
 
+    /// Waits until `from` no longer forwards all emits to `to`, as it does for two seconds after a
+    /// stall of its own, and while a link is being replaced.
+    async fn wait_until_emits_are_filtered(from: &RunningNode, to: &str) {
+        tidings_harness::eventually(
+            "an emit without subscribers stays on its node",
+            async || {
+                let before = from.peer_status(to).await;
+                from.emit_to_room("news:nobody", "probe", 0).await;
+                from.peer_status(to).await["forwarded"] == before["forwarded"]
+            },
+        )
+        .await;
+    }
+
     #[tokio::test]
     async fn live_emits_go_only_to_nodes_with_subscribers() {
         let cluster = start_three_nodes().await;
         let mut bob = cluster["b"].connect_news_subscriber("bob", "x").await;
         let mut carol = cluster["c"].connect_news_subscriber("carol", "y").await;
+        wait_until_emits_are_filtered(&cluster["a"], "c").await;
+        // Frames keep their order, so both nodes have counted all earlier ones when this arrives.
+        cluster["a"].emit_to_room("news:y", "start", 0).await;
+        carol.expect_event("start").await;
         let before = forwarded_bytes(&cluster["a"], "c").await;
         let total = cluster["c"].cluster_status().await["totals"]["received"].clone();
         for n in 0..50 {
