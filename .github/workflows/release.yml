@@ -1,4 +1,4 @@
-# For each tag such as v0.5.0, builds and tests the files, pushes the image and the chart, and drafts a
+# For each tag such as v0.6.0, builds and tests the files, pushes the image and the chart, and drafts a
 # release for a person to publish.
 name: release
 on:
