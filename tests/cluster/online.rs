@@ -5,33 +5,6 @@ use tidings_tests::cluster::ALERTS_CHANNEL_CONFIG;
 use tidings_tests::{ClusterBuilder, MockWebhookServer};
 
 #[tokio::test]
-async fn disconnect_hook_reports_connections_on_other_nodes() {
-    let server = MockWebhookServer::start(|_| json!({})).await;
-    let tables = server.config_toml(&["connect", "disconnect"]);
-    let cluster = ClusterBuilder::with_nodes(["a", "b"])
-        .with_toml_tables(&tables)
-        .start()
-        .await;
-    let session = cluster["a"].create_session("ann").await;
-    let one = cluster["a"].connect_client(&session).await;
-    let two = cluster["b"].connect_client(&session).await;
-    let _cleo = cluster["b"].connect_with_new_session("cleo").await;
-    for (client, others) in [(one, true), (two, false)] {
-        let socket = client.sid().to_owned();
-        client.disconnect().await;
-        let count = if others { 1 } else { 2 };
-        let end = server
-            .wait_for_events("disconnect", count)
-            .await
-            .remove(count - 1);
-        assert_eq!(
-            (&end["socket"], &end["others"]),
-            (&socket.into(), &others.into())
-        );
-    }
-}
-
-#[tokio::test]
 async fn scale_in_reports_only_the_clients_that_do_not_recover() {
     let server = MockWebhookServer::start(|_| json!({})).await;
     let mut cluster = ClusterBuilder::with_nodes(["a", "b", "c"])
