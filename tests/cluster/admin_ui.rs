@@ -45,6 +45,7 @@ fn socket_ids(sockets: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn admin_ui_shows_data_from_all_nodes() {
+    tidings_tests::reserve_nodes(2);
     let cluster = admin_ui_settings().into_iter().fold(
         ClusterBuilder::with_nodes(["a", "b"]),
         |all, (key, value)| all.with_config_value(key, value),
@@ -105,6 +106,7 @@ async fn admin_ui_shows_data_from_all_nodes() {
 
 #[tokio::test]
 async fn admin_ui_shows_node_that_joins_later() {
+    tidings_tests::reserve_nodes(2);
     let settings = admin_ui_settings();
     let cluster = ClusterBuilder::with_nodes(["a"]);
     let cluster = settings.iter().fold(cluster, |all, (key, value)| {

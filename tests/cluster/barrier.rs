@@ -63,6 +63,7 @@ async fn emit_right_after_connect_is_delivered() {
 
 #[tokio::test]
 async fn emit_right_after_subscribe_is_delivered_while_node_joins() {
+    tidings_tests::reserve_nodes(3);
     let mut cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
     let new_node = cluster.new_member_builder("c").start_without_waiting();
     cluster.add_node("c", new_node);

@@ -32,6 +32,7 @@ async fn subscribe(cluster: &RunningCluster, node: &str, channels: &[&str]) -> S
 
 #[tokio::test]
 async fn no_event_is_missed_silently_while_classes_differ() {
+    tidings_tests::reserve_nodes(3);
     let first = ClusterBuilder::with_nodes(["live"]).with_toml_tables(&channels("live"));
     let mut cluster = first.start().await;
     for class in &CLASSES[1..] {

@@ -547,6 +547,7 @@ mod clients {
 
     /// Runs the Python client with the default channels and a session created on one node.
     async fn run_python_client(client: &str, transports: &str) {
+        tidings_tests::reserve_nodes(3);
         let (key, mut nodes) = (generate_cluster_key(), Vec::<RunningNode>::new());
         for name in ["a", "b", "c"] {
             let node = NodeBuilder::new();

@@ -100,6 +100,7 @@ async fn wait_for_full_mesh(nodes: &[RunningNode]) {
 /// Cold-starts two replicas while the seed name does not resolve yet, then restarts both at new
 /// addresses.
 async fn assert_identical_replicas_form_cluster(prefix: &str) {
+    tidings_tests::reserve_nodes(2);
     let hosts = IsolatedHosts::new(2);
     let move_to = |first: usize| -> Vec<String> {
         let addresses = [0, 1].map(|host| format!("{prefix}{}", first + host));
@@ -137,6 +138,7 @@ cases! {
 
 #[tokio::test]
 async fn separate_clusters_stay_apart_once_seed_dns_lists_both() {
+    tidings_tests::reserve_nodes(2);
     let hosts = IsolatedHosts::new(2);
     let addresses = [0, 1].map(|host| hosts.network.namespace_address(host).to_string());
     let mut nodes = Vec::new();
@@ -194,6 +196,7 @@ async fn log_and_doctor_explain_unreachable_seeds() {
 
 #[tokio::test]
 async fn node_logs_unreachable_advertise_address() {
+    tidings_tests::reserve_nodes(2);
     let key = generate_cluster_key();
     let mut first = cluster_node_builder("a", &key).start().await;
     let wrong = port::free_loopback_address();
@@ -222,6 +225,7 @@ async fn killed_node_rejoins_at_new_address() {
 
 /// Replaces a node's only peer `count` times, each time under a new name.
 async fn replace_peer_repeatedly(count: usize) {
+    tidings_tests::reserve_nodes(3);
     let key = generate_cluster_key();
     let witness = cluster_node_builder("witness", &key).start().await;
     let start = async |number: usize| {

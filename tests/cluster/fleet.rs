@@ -40,6 +40,7 @@ pub(super) struct ReplicaFleet {
 impl ReplicaFleet {
     /// Creates a fleet that can start `capacity` replicas over the whole test.
     pub(super) fn new(capacity: usize) -> ReplicaFleet {
+        tidings_tests::reserve_nodes(capacity);
         ReplicaFleet {
             replicas: Vec::new(),
             client_script: None,

@@ -35,6 +35,7 @@ fn no_quorum_health_body() -> Value {
 
 #[tokio::test]
 async fn new_node_is_live_but_not_ready_until_joined() {
+    tidings_tests::reserve_nodes(2);
     let [public, private, own, other] = [(); 4].map(|()| port::free_loopback_address());
     let key = generate_cluster_key();
     let replica = |name, listen: &str| {

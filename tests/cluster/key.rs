@@ -33,6 +33,7 @@ async fn expect_key_rejected(node: &RunningNode) -> Value {
 
 #[tokio::test]
 async fn node_with_wrong_key_receives_nothing() {
+    tidings_tests::reserve_nodes(2);
     let cluster = start_single_node().await;
     let seed = json!([cluster["a"].cluster_address()]);
     let outsider =
@@ -46,6 +47,7 @@ async fn node_with_wrong_key_receives_nothing() {
 
 #[tokio::test]
 async fn node_with_wrong_cluster_name_is_rejected() {
+    tidings_tests::reserve_nodes(2);
     let cluster = start_single_node().await;
     let other = cluster
         .new_member_builder("b")
@@ -58,6 +60,7 @@ async fn node_with_wrong_cluster_name_is_rejected() {
 
 #[tokio::test]
 async fn duplicate_node_name_is_rejected_and_logged() {
+    tidings_tests::reserve_nodes(3);
     let cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
     let mut bob = cluster["b"].connect_news_subscriber("bob", "x").await;
     let second = cluster.new_member_builder("b").start_without_waiting();
@@ -79,6 +82,7 @@ async fn duplicate_node_name_is_rejected_and_logged() {
 #[tokio::test]
 #[ignore = "half a minute; tests/run --long runs it"]
 async fn node_name_is_reusable_after_owner_dies() {
+    tidings_tests::reserve_nodes(3);
     let mut cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
     let mut second = cluster.new_member_builder("b").start_without_waiting();
     second.wait_for_log("rejected this one").await;
@@ -93,6 +97,7 @@ async fn node_name_is_reusable_after_owner_dies() {
 
 #[tokio::test]
 async fn cluster_key_rotates_without_downtime() {
+    tidings_tests::reserve_nodes(3);
     let mut cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
     let old = cluster.cluster_key().to_owned();
     let new = generate_cluster_key();

@@ -19,6 +19,7 @@ async fn wait_until_events_are_kept(node: &RunningNode) {
 
 #[tokio::test]
 async fn standalone_node_grows_to_three_with_one_restart() {
+    tidings_tests::reserve_nodes(3);
     let mut first = NodeBuilder::new().start().await;
     let session = first.create_session("ann").await;
     let mut ann = first.connect_client(&session).await;
@@ -107,6 +108,7 @@ async fn last_member_keeps_events_standalone_and_another_names_the_remedy() {
 
 #[tokio::test]
 async fn node_with_a_full_disk_is_not_ready_but_keeps_its_clients() {
+    tidings_tests::reserve_nodes(3);
     let trades = "[channels.trades]\nrooms = ['trades:{user}']\nclass = 'recoverable'\n";
     let mut cluster = ClusterBuilder::with_nodes(["a", "b"])
         .with_toml_tables(trades)

@@ -292,6 +292,7 @@ mod reconnect_storm {
     }
 
     async fn run_scenario(client_count: u32) {
+        tidings_tests::reserve_cores(2);
         let mut cluster = start_three_nodes().await;
         let workload = Workload {
             client_count,

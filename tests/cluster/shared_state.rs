@@ -95,6 +95,7 @@ fn list_via_cli(node: &RunningNode, resource: &str, field: &str) -> Vec<String> 
 
 #[tokio::test]
 async fn shared_state_outlives_originating_nodes() {
+    tidings_tests::reserve_nodes(3);
     let mut cluster = start_cluster_with_session_auth(["a", "b"]).await;
     set_password_via_cli(&cluster["a"], ["user", "add", "ann"], PASSWORD);
     set_password_via_cli(&cluster["b"], ["admin", "add", "root"], PASSWORD);
@@ -319,6 +320,7 @@ async fn a_draining_node_waits_until_a_peer_has_its_rows() {
 #[tokio::test]
 async fn new_node_is_ready_only_after_full_session_sync() {
     const SESSION_COUNT: u64 = 21_000;
+    tidings_tests::reserve_nodes(2);
     let mut cluster = start_cluster_with_session_auth(["a"]).await;
     assert!(cluster["a"].terminate_and_wait().await.success());
     let now = SystemTime::now().duration_since(UNIX_EPOCH);

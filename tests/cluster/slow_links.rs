@@ -128,6 +128,7 @@ async fn failover_on_a_slow_link_is_compressed() {
 #[tokio::test]
 async fn excess_emits_are_refused_without_being_sent() {
     const EVENT_BYTES: usize = 20_000;
+    tidings_tests::reserve_cores(2);
     let (cluster, network) = start().await;
     network.set_all_links(LinkProfile::default().with_rtt_ms(30).with_mbit(4));
     let (node, bytes_before) = (&cluster["a"], network.total_traffic().bytes);

@@ -52,6 +52,7 @@ async fn origin_may_use_ws_scheme() {
 /// pages.
 #[tokio::test]
 async fn file_origins_are_accepted_when_listed() {
+    tidings_tests::reserve_nodes(2);
     let origins = json!(["null", "file://"]);
     let node = NodeBuilder::new()
         .with_setting("http.origins", origins)

@@ -98,6 +98,7 @@ async fn only_polls_are_compressed_by_default() {
 
 #[tokio::test]
 async fn http_compression_follows_its_settings() {
+    tidings_tests::reserve_nodes(2);
     let off = open_node().with_setting("engine.http_compression", false);
     let low = open_node().with_setting("engine.http_compression_threshold", 100);
     let (off, low) = tokio::join!(off.start(), low.start());

@@ -10,6 +10,7 @@ const CLIENT_COUNT: usize = 5000;
 /// client's recovery state to be persisted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_simultaneous_connects_are_accepted() {
+    tidings_tests::reserve_cores(2);
     let node = NodeBuilder::new()
         .with_setting("auth.mode", "none")
         // Connect speed depends on the machine and is not under test.

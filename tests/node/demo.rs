@@ -83,7 +83,7 @@ fn spawn_demo_process(program: &Path, home: &TempDir, port: u16) -> Process {
     command.env("TMPDIR", home.path()).current_dir(home.path());
     // Skip spreading disconnects over several seconds, since there is only one client.
     command.env("TIDINGS_DRAIN__SPREAD", "0s");
-    Process::spawn("tidings demo", command, &home.path().join("log"))
+    Process::spawn_node("tidings demo", command, &home.path().join("log"))
 }
 
 /// Reserves two adjacent ports, and returns the first.
@@ -133,6 +133,7 @@ async fn demo_runs_without_trader_binary() {
 
 #[tokio::test]
 async fn demo_page_survives_restart() {
+    tidings_tests::reserve_cores(2);
     let mut demo = RunningDemo::start().await;
     let log = demo.process.log();
     assert!(

@@ -112,6 +112,7 @@ async fn frames_may_be_pipelined_after_request() {
 
 #[tokio::test]
 async fn non_upgrade_requests_fall_back_to_http_server() {
+    tidings_tests::reserve_nodes(2);
     let (_node, mut stream) = start_node_and_connect().await;
     let cross_origin = format!("{UPGRADE_REQUEST_HEAD}Origin: https://elsewhere.example\r\n\r\n");
     stream

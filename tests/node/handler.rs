@@ -159,6 +159,7 @@ struct EmbeddedNode {
 
 impl EmbeddedNode {
     async fn start(handler: ScriptedHandler, configure: impl FnOnce(&mut Config)) -> EmbeddedNode {
+        tidings_tests::reserve_nodes(1);
         let dir = tempfile::tempdir().expect("create temp dir");
         let mut config = Config::default();
         config.node.data_dir = dir.path().to_owned();

@@ -179,6 +179,7 @@ async fn start_node_with_all_features() -> RunningNode {
 
 #[tokio::test]
 async fn metrics_match_the_golden_file_and_the_manual() {
+    tidings_tests::reserve_nodes(3);
     let (exchange, node) = tokio::join!(MockExchange::start(&[]), NodeBuilder::new().start());
     let trader = RunningTrader::start(&node, &exchange).await;
     let trader_metrics = RawHttpClient::get(&trader.address, "/metrics").await;

@@ -134,6 +134,7 @@ mod store {
 
     #[tokio::test]
     async fn store_locked_by_another_node_is_not_opened() {
+        tidings_tests::reserve_nodes(2);
         let first = NodeBuilder::new().start().await;
         let data = first.data_dir();
         let data = data.to_str().expect("UTF-8 path");

@@ -122,6 +122,7 @@ async fn client_gauge_follows_upgrades_and_closes() {
 
 #[tokio::test]
 async fn upgrade_through_a_peer_is_reported_as_webtransport() {
+    tidings_tests::reserve_nodes(2);
     let (certificate, quic) = (Certificate::new(), port::find_free_port());
     let mut nodes = ClusterBuilder::with_nodes(["owner"]).start().await;
     let peer = nodes.new_member_builder("peer").with_tls(&certificate);

@@ -85,6 +85,7 @@ impl ConformanceServer {
 
     /// Starts a cluster of three servers behind a load balancer.
     pub async fn start_clustered(profile: ServerProfile) -> ConformanceServer {
+        crate::reserve_nodes(3);
         let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         fs::write(dir.path().join("key"), generate_cluster_key())
             .expect("failed to write the cluster key");
@@ -170,7 +171,7 @@ fn spawn_server(profile: ServerProfile, args: &[&str], dir: &Path, log: &str) ->
         .args(["--listen", "127.0.0.1:0", "--profile", profile.name()])
         .args(args);
     command.current_dir(dir);
-    Process::spawn("the server", command, &dir.join(log))
+    Process::spawn_node("the server", command, &dir.join(log))
 }
 
 /// Waits for a log line that starts with `prefix`, and returns the address after it.

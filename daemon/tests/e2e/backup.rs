@@ -32,6 +32,7 @@ fn path_as_str(path: &Path) -> &str {
 
 #[tokio::test]
 async fn backup_of_busy_node_can_be_restored() {
+    tidings_harness::reserve_nodes(2);
     let dir = tempfile::tempdir().expect("create temp dir");
     let file = dir.path().join("backup");
     let file = path_as_str(&file);
@@ -139,6 +140,7 @@ async fn client_does_not_recover_on_restored_node() {
 
 #[tokio::test]
 async fn backup_and_restore_never_overwrite_other_data() {
+    tidings_harness::reserve_nodes(2);
     let dir = tempfile::tempdir().expect("create temp dir");
     let (file, note) = (dir.path().join("backup"), dir.path().join("note"));
     let mut node = NodeBuilder::new().start().await;

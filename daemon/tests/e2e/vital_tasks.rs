@@ -65,6 +65,7 @@ async fn list_of_tasks_is_complete() {
 
 #[tokio::test]
 async fn node_exits_if_a_task_panics_or_ends() {
+    tidings_harness::reserve_nodes(2);
     let panics = TASKS
         .split(',')
         .map(|task| ("PANIC_IN_TASK", task, "panicked"));
@@ -86,6 +87,7 @@ async fn node_exits_if_a_task_panics_or_ends() {
 
 #[tokio::test]
 async fn node_exits_if_a_task_for_a_peer_panics() {
+    tidings_harness::reserve_nodes(2);
     for task in PEER_TASKS {
         let mut seed = cluster_node("seed").start().await;
         let node =

@@ -59,6 +59,7 @@ pub struct RunningCluster {
 impl ClusterBuilder {
     /// Creates a cluster of nodes with these names, on loopback.
     pub fn with_nodes<const N: usize>(names: [&'static str; N]) -> ClusterBuilder {
+        crate::reserve_nodes(N);
         let cluster_key = generate_cluster_key();
         let node = |name| {
             (

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`node`] | configure, start, restart and kill a daemon, and read its log |
 //! | [`cluster`] | a cluster of several daemons |
+//! | [`share`] | the limit on the nodes that all tests run at once |
 //! | [`netns`] | networks with partitions and packet loss |
 //! | [`network`] | an unprivileged network emulator: delay, loss, bandwidth and outages |
 //! | [`trader`] | the trader and its simulated exchange |
@@ -18,11 +19,10 @@
 //! Every wait has a timeout and panics with what it observed, so tests only state the expected
 //! behaviour. A process that exits unexpectedly fails the test that started it.
 
-mod concurrency;
-// Not imported from `tidings-test-support`, which would replace the allocator of embedded nodes.
 pub mod cluster;
 pub mod engine_polling;
 pub mod engine_ws;
+// Not imported from `tidings-test-support`, which would replace the allocator of embedded nodes.
 #[path = "../../support/src/latency.rs"]
 mod latency;
 pub mod netns;
@@ -33,6 +33,7 @@ pub mod port;
 pub mod process;
 pub mod programs;
 pub mod raw_http;
+pub mod share;
 pub mod sio;
 mod small_disk;
 pub mod tls;
@@ -47,6 +48,7 @@ pub use netns::VirtualNetwork;
 pub use network::{EmulatedNetwork, LinkProfile};
 pub use node::{NodeBuilder, RunningNode, SessionCreds};
 pub use raw_http::RawHttpClient;
+pub use share::{reserve_cores, reserve_nodes};
 pub use sio::{RecoveryToken, SioClient, SioEvent};
 pub use tls::{Certificate, TlsClient};
 

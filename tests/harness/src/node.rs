@@ -71,7 +71,7 @@ impl NodeBuilder {
     }
 
     fn in_dir(dir: TempDir) -> NodeBuilder {
-        crate::concurrency::acquire_permit();
+        crate::reserve_nodes(1);
         let node = NodeBuilder {
             settings: Vec::new(),
             toml_tables: String::new(),
@@ -272,7 +272,7 @@ impl NodeBuilder {
             [] => self.tidings_command(),
         };
         command.arg("serve").arg("--config").arg(self.config_path());
-        Process::spawn("tidings", command, &self.dir.path().join("log"))
+        Process::spawn_node("tidings", command, &self.dir.path().join("log"))
     }
 }
 

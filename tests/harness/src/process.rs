@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
+use crate::share::{NodeGuard, count_node, reserve_nodes};
+
 /// Time allowed between SIGTERM and exit before the test fails.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -23,6 +25,8 @@ pub struct Process {
     log: PathBuf,
     /// Whether SIGTERM has been sent. A later SIGTERM would force an immediate exit.
     is_sigterm_sent: AtomicBool,
+    /// Present while the process counts as one of its test's nodes.
+    node_guard: Option<NodeGuard>,
 }
 
 impl Process {
@@ -45,7 +49,17 @@ impl Process {
             child: Some(child),
             log: log.to_owned(),
             is_sigterm_sent: AtomicBool::new(false),
+            node_guard: None,
         }
+    }
+
+    /// Like [`Process::spawn`], for a process that counts towards the limit on running nodes.
+    pub fn spawn_node(name: &str, command: Command, log: &Path) -> Process {
+        reserve_nodes(1);
+        let node_guard = count_node();
+        let mut process = Process::spawn(name, command, log);
+        process.node_guard = Some(node_guard);
+        process
     }
 
     /// Returns all output so far, including earlier runs with the same log file.
@@ -72,10 +86,9 @@ impl Process {
 
     /// Panics with the log if the process has exited unexpectedly.
     pub fn assert_alive(&mut self) {
-        if let Some(child) = &mut self.child
-            && let Some(status) = child.try_wait().expect("failed to wait for the child")
+        if self.is_running()
+            && let Some(status) = self.try_wait()
         {
-            self.child = None;
             panic!(
                 "{} exited unexpectedly ({status}); its log:\n{}",
                 self.name,
@@ -173,6 +186,7 @@ impl Process {
             .kill()
             .unwrap_or_else(|e| panic!("cannot kill {}: {e}", self.name));
         child.wait().expect("failed to wait for the killed child");
+        self.node_guard = None;
     }
 
     fn send_signal(&self, signal: Signal) {
@@ -186,7 +200,7 @@ impl Process {
         let child = self.child.as_mut().expect("process was already stopped");
         let status = child.try_wait().expect("failed to wait for the child");
         if status.is_some() {
-            self.child = None;
+            (self.child, self.node_guard) = (None, None);
         }
         status
     }

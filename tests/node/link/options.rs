@@ -33,6 +33,7 @@ async fn option_checks_also_pass_with_stock_socket_io() {
 
 #[tokio::test]
 async fn options_hold_from_linking_until_after_a_restart() {
+    tidings_tests::reserve_cores(2);
     run_script("link/option-lifetime.mjs", build_node()).await;
 }
 

@@ -293,6 +293,7 @@ async fn thousand_simultaneous_users_all_connect() {
 /// The CA file and the credentials both come from the connection string.
 #[tokio::test]
 async fn tls_connection_requires_trusted_certificate() {
+    tidings_tests::reserve_nodes(2);
     let mongod = Mongod::start_with_auth_and_tls().await;
     let roles = vec![doc! { "role": "read", "db": "app" }];
     mongod

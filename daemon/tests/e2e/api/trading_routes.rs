@@ -63,6 +63,7 @@ async fn trading_routes_emit_to_their_rooms() {
 
 #[tokio::test]
 async fn trading_routes_reject_missing_channels_and_invalid_input() {
+    tidings_harness::reserve_nodes(2);
     let node = NodeBuilder::new()
         .toml_tables("[channels.news]\nrooms = [\"news\"]")
         .start()

@@ -60,6 +60,7 @@ mod nodes {
 
     #[tokio::test]
     async fn node_joins_without_restarting_others() {
+        tidings_harness::reserve_nodes(3);
         let mut cluster = ClusterBuilder::with_nodes(["a", "b"]).start_settled().await;
         let mut alice = cluster["a"].connect_news_subscriber("alice", "x").await;
         let new_node = cluster.new_member_builder("c").start().await;

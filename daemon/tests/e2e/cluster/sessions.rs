@@ -149,6 +149,7 @@ async fn session_created_on_any_node_is_valid_on_all() {
 
 #[tokio::test]
 async fn late_joining_node_persists_existing_sessions() {
+    tidings_harness::reserve_nodes(3);
     let mut cluster = start_two_nodes().await;
     let alice = cluster["a"].create_session("alice").await;
     start_third_node(&mut cluster).await;
@@ -249,6 +250,7 @@ mod revocation {
 
     #[tokio::test]
     async fn revoking_user_sessions_covers_all_nodes() {
+        tidings_harness::reserve_nodes(3);
         let mut cluster = start_two_nodes().await;
         let one = cluster["a"].create_session("alice").await;
         let two = cluster["b"].create_session("alice").await;
