@@ -20,12 +20,30 @@ CARGO = """#!/bin/sh
 case $* in
     *--list\\ --ignored*) echo 'sse::soak: test' ;;
     *--test=node*--list*) printf '%s: test\\n' sse::works sse::soak addresses::works link::sse_passes ;;
-    *--exact*) echo "$*" | sed 's/.*--exact/rust/' >>"$CALLS" ;;
+    *--exact*)
+        echo "$*" | sed 's/.*--exact/rust/' >>"$CALLS"
+        [ ! -e failing ] || { cat failing; exit 101; }
+        ;;
 esac
 """
+# What Cargo 1.100 prints after a failed test.
+CARGO_FAILURE = """failures:
+
+---- sse::works stdout ----
+    indented
+
+failures:
+    sse::works
+
+test result: FAILED. 0 passed; 1 failed; 0 ignored; 0 measured; 3 filtered out; finished in 0.00s
+
+error: test failed, to rerun pass `-p tidings-tests --test node`
+"""
+SHARE = '#!/bin/sh\necho "$1" >>"$CALLS.shares"\nshift\nSHARE_NODES=1 exec "$@"\n'
 FILES = {
     "Cargo.toml": "",
-    "tests/Cargo.toml": "",
+    "tests/Cargo.toml": '[package]\nname = "tidings-tests"\n',
+    "tests/node/main.rs": "",
     "tests/node/sse.rs": RUST_TEST + 'const SCRIPT: &str = "driver.mjs";\n',
     "tests/node/addresses.rs": RUST_TEST,
     "tests/node/helper.rs": "",
@@ -35,15 +53,17 @@ FILES = {
     "tests/clients/kit/part.mjs": "",
     "tests/clients/unused.mjs": "",
     "tests/scenarios/sse/cuts.test.mjs": SCRIPT,
-    "tests/scenarios/sse/heavy.test.mjs": "// needs: alone\n" + SCRIPT,
+    "tests/scenarios/sse/heavy.test.mjs": "// needs: cores=2\n" + SCRIPT,
     "tests/scenarios/sse/slow.test.mjs": "// needs: long\n" + SCRIPT,
     "tests/scenarios/sse/helper.mjs": SCRIPT,
-    "tests/scenarios/upgrades/old.test.mjs": "// needs: long, previous=85957f34\n" + SCRIPT,
+    "tests/scenarios/upgrades/old.test.mjs": "// needs: long, previous=ae2b5725\n" + SCRIPT,
     "tests/models/chaos/run": '#!/bin/sh\necho "chaos $3 $4" >>"$CALLS"\n',
-    ".tools/tidings-85957f34": "",
+    ".tools/tidings-ae2b5725": "",
     "bin/cargo": CARGO,
     "target/debug/tidings": "",
+    "target/debug/tidings-share": SHARE,
     "target/ci/tidings": "",
+    "target/ci/tidings-share": SHARE,
 }
 
 
@@ -79,7 +99,7 @@ class Selection(unittest.TestCase):
 
     def test_feature_runs_its_rust_tests_and_scenarios(self):
         expected = ["rust sse::works", "scenarios/sse/cuts.test.mjs", "scenarios/sse/heavy.test.mjs"]
-        self.assertEqual(self.run_tests("sse"), expected)
+        self.assertCountEqual(self.run_tests("sse"), expected)
         self.assertIn("left to --long: tests/scenarios/sse/slow.test.mjs", self.output)
         expected += ["rust sse::soak", "scenarios/sse/slow.test.mjs"]
         self.assertCountEqual(self.run_tests("--long", "sse"), expected)
@@ -136,10 +156,48 @@ class Selection(unittest.TestCase):
         self.assertEqual(len(self.run_tests("tests/scenarios/sse", status=1)), 2)
         self.assertRegex(self.output, r"(?s)planted.*FAILED  tests/scenarios/sse/broken.test.mjs")
 
+    def test_run_ends_with_a_command_that_repeats_each_failure(self):
+        self.write("failing", CARGO_FAILURE)
+        self.write("tests/scenarios/sse/broken.test.mjs", SCRIPT + "process.exit(1);\n")
+        self.run_tests("sse", status=1)
+        commands = re.findall(r"(?m)^  tests/run (.*)", self.output.split("To repeat each failure:")[1])
+        self.assertEqual(commands, ["tests/node/main.rs --only sse::works", "tests/scenarios/sse/broken.test.mjs"])
+        self.assertEqual(self.run_tests(commands[1], status=1), ["scenarios/sse/broken.test.mjs"])
+        (self.root / "failing").unlink()
+        self.assertEqual(self.run_tests(*commands[0].split()), ["rust sse::works"])
+
+    def test_scenario_takes_the_share_that_it_names(self):
+        self.run_tests("tests/scenarios/sse")
+        self.assertCountEqual((self.root / "calls.shares").read_text().split(), ["nodes=1", "cores=2"])
+
+    def test_quick_tier_runs_the_features_that_a_change_touches(self):
+        with (self.root / "tests/scripts/gate.sh").open("a") as gate:
+            gate.write('run_lints() { echo lints >>"$CALLS"; }\n')
+        self.write(".gitignore", "/calls*\n/target\n")
+        git = ["git", "-C", self.root, "-c", "user.name=tests", "-c", "user.email=tests@localhost"]
+
+        def commit():
+            subprocess.run([*git, "add", "."], check=True)
+            subprocess.run([*git, "commit", "--quiet", "--no-gpg-sign", "--message=change"], check=True)
+
+        subprocess.run([*git, "init", "--quiet"], check=True)
+        commit()
+        self.write("daemon/src/sse/encoder.rs", "")
+        sse = ["lints", "rust sse::works", "scenarios/sse/cuts.test.mjs", "scenarios/sse/heavy.test.mjs"]
+        self.assertCountEqual(self.run_tests("--quick"), sse)
+        self.assertIn("<== unit tests and simulations", self.output)
+        commit()
+        self.assertCountEqual(self.run_tests("--quick"), sse)
+        self.write("daemon/src/sse/address.rs", "")
+        self.assertCountEqual(self.run_tests("--quick"), ["lints", "rust addresses::works"])
+        both = ["lints", "rust sse::works addresses::works", *sse[2:]]
+        self.assertCountEqual(self.run_tests("--quick", "HEAD~"), both)
+        self.run_tests("--quick", "nowhere", status=64)
+
     def test_new_long_scenario_joins_a_part(self):
         self.assertEqual(self.run_tests("--long", "cluster"), ["scenarios/sse/slow.test.mjs"])
-        calls = self.run_tests("--long", "upgrade-85957f34")
-        self.assertEqual(calls, ["scenarios/upgrades/old.test.mjs tidings-85957f34"])
+        calls = self.run_tests("--long", "upgrade-ae2b5725")
+        self.assertEqual(calls, ["scenarios/upgrades/old.test.mjs tidings-ae2b5725"])
 
     def test_part_without_a_test_fails(self):
         self.run_tests("--long", "portfolio", status=1)

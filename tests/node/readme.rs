@@ -78,7 +78,9 @@ fn every_readme_shell_block_is_covered() {
     let gate = read_command_block("gate");
     let command = gate.split('#').next().expect("a command").trim();
     let parts = fs::read_to_string(repo_root().join("tests/scripts/gate.sh")).expect("file exists");
-    assert!(parts.contains(command), "tests/run does not run {command}");
+    // That script runs `cargo test` past its first failure.
+    let wrapped = command.replace("cargo test", "tests/scripts/cargo-test");
+    assert!(parts.contains(&wrapped), "tests/run does not run {command}");
 }
 
 #[test]
@@ -169,6 +171,7 @@ pub(super) struct ShellSandbox(TempDir);
 
 impl ShellSandbox {
     pub(super) fn new() -> ShellSandbox {
+        tidings_tests::reserve_nodes(3);
         let sandbox = ShellSandbox(tempfile::tempdir().expect("create temp dir"));
         fs::create_dir(sandbox.home_path().join("bin")).expect("write to temp dir");
         sandbox.install_stub("cargo", CARGO_STUB);

@@ -7,7 +7,7 @@ left_out=()
 
 # Usage: run_files FILE... Goes on after a failure, and reports it at the end.
 run_files() {
-    local file status=0 rust=() together=() alone=() others=()
+    local file status=0 rust=() together=() long=() others=()
     for file in "$@"; do
         case $file in
             *.rs) rust+=("$file"); continue ;;
@@ -17,8 +17,8 @@ run_files() {
                     continue
                 elif [[ $# -eq 1 ]]; then
                     others+=("$file")
-                elif has_need "$file" long || has_need "$file" alone; then
-                    alone+=("$file")
+                elif has_need "$file" long; then
+                    long+=("$file")
                 else
                     together+=("$file")
                 fi
@@ -29,12 +29,17 @@ run_files() {
     done
     ((${#rust[@]} == 0)) || run_rust_files "${rust[@]}" || status=1
     ((${#together[@]} == 0)) || run_scripts "$threads" "${together[@]}" || status=1
-    ((${#alone[@]} == 0)) || run_scripts 1 "${alone[@]}" || status=1
-    for file in ${others[@]+"${others[@]}"}; do run_file "$file" ${options[@]+"${options[@]}"} || status=1; done
+    ((${#long[@]} == 0)) || run_scripts 1 "${long[@]}" || status=1
+    for file in ${others[@]+"${others[@]}"}; do
+        run_file "$file" ${options[@]+"${options[@]}"} || { status=1; report_failure "$file"; }
+    done
     ((${#left_out[@]} == 0)) || printf 'left to --long: %s\n' "${left_out[@]}"
     ((status != 0 || test_count > 0)) || usage_error "no test has run for: ${selections[*]}${only:+ --only $only}"
     return "$status"
 }
+
+# Usage: report_failure FILE. Adds a file to the run's failures, unless tests/scripts/launch has.
+report_failure() { grep -qsF "$1" "$TEST_FAILURES" || printf '%s\t%s\n' "$1" "$TEST_COMMAND $1" >>"$TEST_FAILURES"; }
 
 # Usage: run_file FILE OPTION...
 run_file() {

@@ -1,7 +1,7 @@
 # The parts of the gate. Sourced by tests/run.
 # shellcheck shell=bash disable=SC2034,SC2154
 
-gate_parts=(workspace lints clients faults)
+gate_parts=(lints workspace clients faults)
 
 # The Rust tests that need namespaces, mounts, ptrace or a fake clock belong to `faults`, the others to `clients`.
 namespace_filters=(
@@ -14,18 +14,11 @@ namespace_filters=(
     shared_state::change_is_forwarded_around_broken_link
     systemd::watchdog_
 )
-# The Rust tests of `clients` that keep every core busy, and so run one at a time.
-heavy_filters=(
-    link::options::options_hold_ connect_storm:: reconnect_storm::
-    demo::demo_page_survives_restart slow_links::excess_emits_
-)
 
 python=.tools/venv/bin/python
 cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
-# Tests with nodes often wait, but more than three per core starve each other on a slow processor.
-threads=${RUST_TEST_THREADS:-$((cores < 8 ? 3 * cores : 24))}
-# Cluster tests and most scenarios run several nodes each.
-cluster_threads=$(((2 * threads + 2) / 3))
+# The tests of each step that run or wait for their share. The limit on running nodes decides how many do run.
+threads=${RUST_TEST_THREADS:-$((4 * cores))}
 
 if [[ $mode == long ]]; then profile=ci; else profile=${TIDINGS_TEST_PROFILE:-dev}; fi
 # The manual's commands inherit the environment, and a node refuses this name as an unknown setting.
@@ -33,14 +26,26 @@ unset TIDINGS_TEST_PROFILE
 daemon=$target/${profile/#dev/debug}/tidings
 # Cargo unifies features across the selected packages, so another selection would rebuild nearly everything.
 cargo_options=(--locked --profile "$profile" --workspace)
-# Node.js would parse the extra certificates at every start, and tests reach only their own servers.
-cargo_test=(env NODE_EXTRA_CA_CERTS= cargo test "${cargo_options[@]}" --no-fail-fast)
+cargo_test=(tests/scripts/cargo-test "${cargo_options[@]}")
 behaviour_tests=("${cargo_test[@]}" --test node --test cluster --test trader --)
 
+# Usage: build_programs [OPTION]...
 build_programs() {
-    cargo build --quiet "${cargo_options[@]}" --bins --test node --test cluster --test trader
+    cargo build --quiet "${cargo_options[@]}" --bins --test node --test cluster --test trader "$@"
     # Write out the compiler's output, which could otherwise delay the nodes' disk flushes.
     sync
+}
+
+is_built=
+# Waits for the build in the background, or builds now. Ends the run if the build fails.
+finish_build() {
+    if is_step_started 'build'; then
+        finish_steps 'build'
+        ((step_status == 0)) || exit "$step_status"
+    elif [[ -z $is_built ]]; then
+        required_step 'build' build_programs
+    fi
+    is_built=1
 }
 
 # Fails if a test was renamed and its filter was not.
@@ -52,58 +57,60 @@ check_filters() {
     done
 }
 
-clippy=(cargo clippy --quiet --locked --workspace --lib --bins --tests --test '*' -- -D warnings)
+# Cargo locks its target directory, so Clippy needs another to run beside a build.
+clippy=(cargo clippy --quiet --locked --target-dir "$target/clippy" --workspace --lib --bins --tests --test '*' -- -D warnings)
 
-# Uses the CPU time that the whole gate leaves idle while it downloads, and while tests wait.
+# Uses the CPU time that a run leaves idle while it downloads, and while tests wait.
 start_background_builds() {
-    start_step 'build of the workspace tests' cargo test --quiet --workspace --no-run
-    # Cargo locks its target directory, so Clippy needs another.
-    start_step 'Clippy' nice -n 19 env CARGO_TARGET_DIR="$target/clippy" "${clippy[@]}"
+    start_step 'build' build_programs --tests
+    repeat=$(printf '%q ' "${clippy[@]}") start_step 'Clippy' nice -n 19 "${clippy[@]}"
 }
 
 run_workspace() {
-    finish_step 'build of the workspace tests'
-    step 'workspace tests' cargo test --workspace
+    ! is_step_started 'build' || finish_build
+    step 'workspace tests' tests/scripts/cargo-test --workspace
 }
+
+# Usage: lint NAME COMMAND...
+lint() { repeat=$(printf '%q ' "${@:2}") step "$@"; }
 
 run_lints() {
-    step 'format' cargo fmt --all --check
-    is_step_started 'Clippy' || step 'Clippy' "${clippy[@]}"
-    step 'dependencies' .tools/venv/bin/cargo-deny --locked check bans licenses sources
-    step 'advisories' tests/scripts/check-advisories
-    step 'exports and types of the npm packages' tests/npm/check
-    step 'Python and JavaScript lints' "$python" tests/lint/check.py
-    step 'tests of the test scripts' "$python" -m unittest discover --quiet -s tests/lint
-    step "the manual's blocks for the virtual machine" tests/system/systemd/run --check
-    step 'bench report' python3 -m unittest discover --quiet -s bench -t bench
+    lint 'format' cargo fmt --all --check
+    is_step_started 'Clippy' || lint 'Clippy' "${clippy[@]}"
+    lint 'Python and JavaScript lints' "$python" tests/lint/check.py
+    lint 'dependencies' .tools/venv/bin/cargo-deny --locked check bans licenses sources
+    lint 'advisories' tests/scripts/check-advisories
+    lint 'exports and types of the npm packages' tests/npm/check
+    lint 'tests of the test scripts' "$python" -m unittest discover --quiet -s tests/lint
+    lint "the manual's blocks for the virtual machine" tests/system/systemd/run --check
+    lint 'bench report' python3 -m unittest discover --quiet -s bench -t bench
 }
 
+# Usage: rust_tests TARGET
+rust_tests() {
+    tests/scripts/without-namespaces "${cargo_test[@]}" --test "$1" -- \
+        --test-threads "$threads" "${namespace_filters[@]/#/--skip=}"
+}
+
+# The steps of the last two parts run at the same time, so that no step's last tests leave the machine idle.
 # shellcheck disable=SC2046  # One argument per file.
 run_clients() {
-    local others=("${namespace_filters[@]}" "${heavy_filters[@]}")
-    TIDINGS=$daemon step 'Helm chart and Compose file' "$python" -m unittest discover --quiet -s tests/system/deploy
-    step 'test filters' check_filters "${others[@]}"
-    # These mostly wait for the exchange, so a few of them fit beside the others.
-    start_step "the trader's tests" tests/scripts/without-namespaces "${cargo_test[@]}" --test trader -- \
-        --test-threads $(((threads + 2) / 3)) "${others[@]/#/--skip=}"
-    step 'clusters' tests/scripts/without-namespaces "${cargo_test[@]}" --test cluster -- \
-        --test-threads "$cluster_threads" "${others[@]/#/--skip=}"
-    step 'clients and services' tests/scripts/without-namespaces "${cargo_test[@]}" --test node -- \
-        --test-threads "$threads" "${others[@]/#/--skip=}"
-    step 'scenarios and short models' run_scripts "$cluster_threads" \
-        tests/models/{subscriptions,differential,differential-redis}/run $(list_scenarios -long -alone -namespaces)
-    finish_step "the trader's tests"
-    step 'heavy tests' tests/scripts/without-namespaces "${behaviour_tests[@]}" --test-threads 1 "${heavy_filters[@]}"
-    step 'heavy scenarios' run_scripts 1 $(list_scenarios -long +alone -namespaces)
-    step 'ordering test' model ordering --seeds 1-5 --programs 1-50 --jobs 2
-    step 'access test' model access --seeds 1-50
+    repeat='tests/run tests/system/deploy/test_*.py' TIDINGS=$daemon \
+        step 'Helm chart and Compose file' "$python" -m unittest discover --quiet -s tests/system/deploy
+    step 'test filters' check_filters "${namespace_filters[@]}"
+    start_step 'clients and services' rust_tests node
+    start_step 'clusters' rust_tests cluster
+    start_step "the trader's tests" rust_tests trader
+    start_step 'scenarios and models' run_scripts "$threads" \
+        tests/models/{subscriptions,differential,differential-redis,access}/run \
+        'tests/models/ordering/run --programs 1-50' $(list_scenarios -long -namespaces)
 }
 
 # shellcheck disable=SC2046  # One argument per file.
 run_faults() {
-    step 'tests in namespaces' tests/isolate "${behaviour_tests[@]}" --test-threads "$threads" "${namespace_filters[@]}"
-    step 'scenarios in namespaces' run_scripts "$threads" $(list_scenarios -long -alone +namespaces)
-    step 'heavy scenarios in namespaces' run_scripts 1 $(list_scenarios -long +alone +namespaces)
-    step 'presence test' model presence
-    step 'chaos test' model chaos --seeds 5 --seconds 40 --short
+    start_step 'tests in namespaces' \
+        tests/isolate "${behaviour_tests[@]}" --test-threads "$threads" "${namespace_filters[@]}"
+    start_step 'scenarios and models in namespaces' run_scripts "$threads" \
+        'tests/models/chaos/run --seeds 5 --seconds 40 --short' tests/models/presence/run \
+        $(list_scenarios -long +namespaces)
 }

@@ -1,8 +1,8 @@
 # The parts that `tests/run --long` adds to the gate. Sourced by tests/run, after gate.sh.
 # shellcheck shell=bash disable=SC2034,SC2154
 
-# The commit of the previous version, 0.4.0, from which a cluster upgrades node by node.
-previous_release=85957f34
+# The commit of the previous version, 0.5.0, from which a cluster upgrades node by node.
+previous_release=ae2b5725
 
 long_parts=(
     builds macos simulated-faults simulated-age simulations unit sled-1 sled-2 node trading cluster reconnects
@@ -37,7 +37,8 @@ part_of_scenario() {
 
 run_long_part() {
     local file scenarios=() steps_before=$step_count
-    run_long_steps "$1"
+    # These steps set variables that a single test would lack, so only the whole part repeats them.
+    is_repeated_whole=1 run_long_steps "$1"
     ! part_needs "$1" programs || for file in $(list_scenarios +long); do
         [[ $(part_of_scenario "$file") != "$1" ]] || scenarios+=("$file")
     done
@@ -83,9 +84,9 @@ run_long_steps() {
             step "build of $commit" earlier_program "$commit"
             TIDINGS_PREVIOUS=$root/.tools/tidings-$commit step "upgrade from $commit" cluster_soak "${upgrade_filters[@]}"
             ;;
-        chaos) step 'chaos test with 30 seeds' model chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
-        ordering) step '2,000 programs against the ordering model' model ordering --seeds 1-20 --jobs 2 ;;
-        access) step '1,000 seeds against the access model' model access --seeds 1-1000 --jobs 2 ;;
+        chaos) step 'chaos test with 30 seeds' model chaos --seeds 1-30 --seconds 120 ;;
+        ordering) step '2,000 programs against the ordering model' model ordering --seeds 1-20 ;;
+        access) step '1,000 seeds against the access model' model access --seeds 1-1000 ;;
         mobile) step '84 phones on slow links' model mobile --seeds 1-84 ;;
         differential) step '2,000 programs against Socket.IO' model differential --seeds 1-2000 ;;
         differential-redis) step '2,000 programs against Redis' model differential-redis --seeds 1-2000 ;;
@@ -107,8 +108,8 @@ nodes() { tests --test "$1" -- --test-threads "$2" "${@:3}"; }
 soak() { nodes "$1" 1 --ignored "${@:2}"; }
 cluster_soak() { tests/isolate "${cargo_test[@]}" --test cluster -- --test-threads 1 --ignored "$@"; }
 
-openapi() { TIDINGS_BINARY=$daemon node tests/system/openapi/main.mjs "$@"; }
-alerts() { TIDINGS_BINARY=$daemon node tests/system/alerts/main.mjs "$@"; }
+openapi() { run_script tests/system/openapi/main.mjs "$@"; }
+alerts() { run_script tests/system/alerts/main.mjs "$@"; }
 
 deploy() {
     [[ $* == *routine_* ]] || earlier_program "$previous_release" || return

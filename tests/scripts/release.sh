@@ -10,18 +10,22 @@
 release_parts=(e2e clients chaos)
 if [[ $(uname -m) == aarch64 ]]; then release_parts+=(page-sizes); else release_parts+=(systemd); fi
 
-# Unpacks the archive for this machine, and makes all tests use its programs.
+# Makes all tests use the programs of the archive for this machine.
 use_released_programs() {
     RELEASED_PROGRAMS=$(realpath -m "$target/released")
     export RELEASED_PROGRAMS
+    required_step 'programs of the release' unpack_release
+    daemon=$RELEASED_PROGRAMS/tidings
+}
+
+unpack_release() {
     rm -rf "$RELEASED_PROGRAMS"
     mkdir -p "$RELEASED_PROGRAMS"
     (cd "$release" && sha256sum --check --quiet SHA256SUMS)
     tar --extract --strip-components 1 --directory "$RELEASED_PROGRAMS" --file "$release"/tidings-*-linux-"$(uname -m)".tar.gz
-    # The models look for the network emulator beside the program. It is built with the tests, and is not released.
-    ln -s "$(realpath -m "${daemon%/*}/tidings-network")" "$RELEASED_PROGRAMS/"
-    daemon=$RELEASED_PROGRAMS/tidings
-    "$daemon" --version
+    # Scripts look for these beside the program. They are built with the tests, and are not released.
+    ln -s "$(realpath -m "${daemon%/*}")"/tidings-{network,share} "$RELEASED_PROGRAMS/"
+    "$RELEASED_PROGRAMS/tidings" --version
     ! needs packages || install_released_packages
 }
 
@@ -37,7 +41,7 @@ run_release_part() {
         e2e) step 'end-to-end tests' tests --test e2e --test cli ;;
         chaos)
             echo 'A static program ignores LD_PRELOAD, so clock steps and slow disks have no effect here.'
-            step 'chaos test' model chaos --seeds 1-5 --seconds 120 --jobs 5
+            step 'chaos test' model chaos --seeds 1-5 --seconds 120
             ;;
         systemd) RELEASE_FILES=$release step 'services under systemd' systemd ;;
         page-sizes) TIDINGS_BINARY=$daemon step 'page sizes' node tests/system/page-sizes/main.mjs ;;

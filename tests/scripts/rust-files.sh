@@ -40,6 +40,13 @@ run_target() {
     "$1" "${cargo_test[@]}" --quiet "$3" --config "$runner" -- --format pretty "${@:4}"
 }
 
+# Usage: list_tests PACKAGE KIND TEST_OPTION... Shows the compiler's errors.
+list_tests() {
+    local output
+    output=$(run_target env "$1" "$2" --list "${@:3}") || { echo "$output" >&2; return 1; }
+    sed -n 's/: test$//p' <<<"$output"
+}
+
 # Usage: matches_filter NAME FILTER...
 matches_filter() {
     local filter
@@ -49,9 +56,8 @@ matches_filter() {
 
 # Usage: run_modules PACKAGE KIND MODULE... Runs each test as the gate or the long run would.
 run_modules() {
-    local all ignored name module status=0 plain=() heavy=() isolated=() long=()
-    all=$(run_target env "$1" "$2" --list | sed -n 's/: test$//p') || return
-    ignored=$(run_target env "$1" "$2" --list --ignored | sed -n 's/: test$//p') || return
+    local all ignored name module status=0 plain=() isolated=() long=()
+    all=$(list_tests "$1" "$2") && ignored=$(list_tests "$1" "$2" --ignored) || return
     for name in $all; do
         [[ $name == *"$only"* ]] || continue
         for module in "${@:3}"; do [[ $name != "$module"* ]] || break; done
@@ -67,8 +73,6 @@ run_modules() {
             fi
         elif [[ $1 == tests ]] && matches_filter "$name" "${namespace_filters[@]}"; then
             isolated+=("$name")
-        elif [[ $1 == tests ]] && matches_filter "$name" "${heavy_filters[@]}"; then
-            heavy+=("$name")
         else
             plain+=("$name")
         fi
@@ -77,7 +81,6 @@ run_modules() {
     local long_wrapper=env
     [[ $1 != tests ]] || long_wrapper=tests/isolate
     ((${#plain[@]} == 0)) || run_target env "$1" "$2" --test-threads "$threads" --exact "${plain[@]}" || status=1
-    ((${#heavy[@]} == 0)) || run_target env "$1" "$2" --test-threads 1 --exact "${heavy[@]}" || status=1
     ((${#isolated[@]} == 0)) || run_target tests/isolate "$1" "$2" --test-threads "$threads" --exact "${isolated[@]}" || status=1
     ((${#long[@]} == 0)) || run_target "$long_wrapper" "$1" "$2" --test-threads 1 --ignored --exact "${long[@]}" || status=1
     return "$status"

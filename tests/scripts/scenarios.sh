@@ -13,12 +13,16 @@ list_scenarios() {
     done
 }
 
-# Usage: run_scripts JOBS FILE... Runs scenarios, and models with their default options. A failure stops no other.
+# Usage: run_scripts JOBS SCRIPT... Runs scenarios and models, each a file with its options. A failure stops no other.
 run_scripts() {
-    local file
+    local script first=() last=()
     [[ $# -gt 1 ]] || return 0
-    for file in "${@:2}"; do build_previous "$file" || return; done
-    printf '%s\n' "${@:2}" | xargs -P "$1" -n 1 tests/scripts/launch --quiet "${daemon%/*}"
+    for script in "${@:2}"; do
+        build_previous "${script%% *}" || return
+        # On a small machine, these wait until no other test runs, and would meanwhile take up the jobs.
+        if has_need "${script%% *}" cores=2; then last+=("$script"); else first+=("$script"); fi
+    done
+    printf '%s\n' "${first[@]}" "${last[@]}" | xargs -P "$1" -L 1 tests/scripts/launch --quiet "${daemon%/*}"
 }
 
 # Usage: run_script FILE OPTION...

@@ -95,10 +95,12 @@ list_test_files() {
     } | sed 's|^\./||' | LC_ALL=C sort
 }
 
-# Usage: files_of_feature NAME. Prints the test files whose paths have NAME as whole words, each singular or plural.
-files_of_feature() {
-    [[ $1 =~ ^[a-z0-9_-]+$ ]] || return 0
-    list_test_files . | awk -v name="$1" '
+# Usage: files_of_feature NAME
+files_of_feature() { [[ ! $1 =~ ^[a-z0-9_-]+$ ]] || list_test_files . | paths_with_name "$1"; }
+
+# Usage: paths_with_name NAME. Prints the paths of its input that have NAME as whole words, each singular or plural.
+paths_with_name() {
+    awk -v name="$1" '
         # Gives both forms of a word the same stem, also for retries, cookies, caches and classes.
         function stems(text,    words, count, i, word, result) {
             count = split(text, words, "[/_.-]")

@@ -139,10 +139,10 @@ find_missing() {
     for entry in $(conda_tools); do require "micromamba, to install $entry" '' can_get_conda_tool "$entry"; done
 }
 
-are_apt_lists_updated=
 update_apt_lists() {
-    [[ -n $are_apt_lists_updated ]] || ! can_become_root || as_root apt-get -qq update
-    are_apt_lists_updated=1
+    # A file, because each step has its own variables.
+    [[ -e $report/apt-updated ]] || ! can_become_root || as_root apt-get -qq update
+    : >"$report/apt-updated"
 }
 
 # Installs only missing packages, so that a prepared machine needs neither network access nor root.
@@ -224,21 +224,21 @@ are_packages_current() {
 }
 
 install_build_requirements() {
-    step 'requirements' system_packages
+    required_step 'requirements' system_packages
     # Fails if Cargo.lock is out of date, which the README's command would change instead.
-    step 'crates' cargo fetch --locked --quiet
+    required_step 'crates' cargo fetch --locked --quiet
 }
 
 install_test_requirements() {
     local entry
     if needs packages; then
-        step 'npm packages' npm_packages
-        step 'Python packages' python_packages .tools/venv tests/requirements.txt
+        required_step 'npm packages' npm_packages
+        required_step 'Python packages' python_packages .tools/venv tests/requirements.txt
     fi
-    if needs openapi; then step 'OpenAPI tools' python_packages .tools/openapi tests/system/openapi/requirements.txt; fi
+    if needs openapi; then required_step 'OpenAPI tools' python_packages .tools/openapi tests/system/openapi/requirements.txt; fi
     if needs services; then
-        for entry in "${servers[@]}"; do step "${entry%:*}" unpack_server "$entry"; done
-        step 'MongoDB' tests/scripts/install-mongod
+        for entry in "${servers[@]}"; do required_step "${entry%:*}" unpack_server "$entry"; done
+        required_step 'MongoDB' tests/scripts/install-mongod
     fi
-    for entry in $(conda_tools); do step "$entry" tests/scripts/install-conda-tools "$entry"; done
+    for entry in $(conda_tools); do required_step "$entry" tests/scripts/install-conda-tools "$entry"; done
 }

@@ -1,9 +1,9 @@
 // A minimal runner for black-box drivers: named checks, each under a deadline, a summary, an exit
 // code. A driver is no unit test: what it needs is arguments and plain output.
 import assert from "node:assert/strict";
+import { runWithinLimit } from "./share.mjs";
 
 const DEADLINE_MS = 60_000;
-const CONCURRENT = 6;
 
 const checks = [];
 
@@ -12,25 +12,26 @@ export function check(name, body, { when = true } = {}) {
   if (when) checks.push({ name, body });
 }
 
-/** Runs every declared check, prints the results and ends the process. */
-export async function runChecks({ concurrency = CONCURRENT, deadlineMs = DEADLINE_MS } = {}) {
+/**
+ * Runs every declared check, prints the results and ends the process. `isSerial` is for checks that would disturb each
+ * other, such as through a common server. Load is no reason: share.mjs limits that.
+ */
+export async function runChecks({ isSerial = false, deadlineMs = DEADLINE_MS } = {}) {
   const only = process.env.ONLY;
-  const queue = checks.filter(({ name }) => !only || name.includes(only));
+  const selected = checks.filter(({ name }) => !only || name.includes(only));
   const failures = [];
-  const total = queue.length;
-  const worker = async () => {
-    for (let next = queue.shift(); next; next = queue.shift()) {
-      const began = Date.now();
-      try {
-        await withDeadline(next.body, deadlineMs);
-        console.log(`ok      ${next.name} (${Date.now() - began} ms)`);
-      } catch (error) {
-        failures.push(next.name);
-        console.log(`FAILED  ${next.name} (${Date.now() - began} ms)\n${indent(error)}`);
-      }
+  const total = selected.length;
+  const run = async ({ name, body }) => {
+    const began = Date.now();
+    try {
+      await withDeadline(body, deadlineMs);
+      console.log(`ok      ${name} (${Date.now() - began} ms)`);
+    } catch (error) {
+      failures.push(name);
+      console.log(`FAILED  ${name} (${Date.now() - began} ms)\n${indent(error)}`);
     }
   };
-  await Promise.all(Array.from({ length: concurrency }, worker));
+  await runWithinLimit(selected, run, { isSerial });
   console.log(`${total - failures.length} passed, ${failures.length} failed`);
   // A run of nothing proves nothing.
   process.exit(failures.length || total === 0 ? 1 : 0);

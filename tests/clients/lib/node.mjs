@@ -1,7 +1,7 @@
 // Starts nodes and other processes that end with the script.
 // TIDINGS_BINARY is the daemon's path. TIDINGS_SUITE, if set, is a temporary directory that the caller removes.
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -9,6 +9,7 @@ import { join, resolve } from "node:path";
 import { text } from "node:stream/consumers";
 import { newHost, PORTS } from "./addresses.mjs";
 import { until } from "./check.mjs";
+import { countNode } from "./share.mjs";
 
 export const API_KEY = "key-of-the-script-tests";
 const CLUSTER_KEY = "0123456789abcdefghijklmnopqrstuv";
@@ -62,6 +63,10 @@ export function spawnChild(program, args, { killSignal = "SIGKILL", ...options }
   const child = spawn("setpriv", ["--pdeathsig", killSignal, program, ...args], options);
   atExit(() => child.kill(killSignal));
   return child;
+}
+
+function rejectsOpen(program) {
+  return program === process.env.TIDINGS_PREVIOUS && /^tidings 0\.[1-4]\./.test(execFileSync(program, ["--version"], { encoding: "utf8" }));
 }
 
 export class Node {
@@ -136,6 +141,7 @@ export class Node {
     const file = join(this.home, "data/listening.json");
     rmSync(file, { force: true });
     this.child = this.spawn(["serve"], { stdio: this.#stdio });
+    countNode(this.child);
     for (const stream of [this.child.stdout, this.child.stderr]) stream?.on("data", (chunk) => (this.log += chunk));
     const addresses = await this.#waitWhileRunning("the node listens", () => existsSync(file) && readFileSync(file, "utf8"));
     // A standalone start keeps the fixed address for a later cluster.
@@ -187,7 +193,7 @@ export class Node {
   /** Starts a command with the node's settings. */
   spawn(args, options) {
     const program = this.program ?? process.env.TIDINGS_BINARY;
-    const env = program === process.env.TIDINGS_PREVIOUS ? { ...this.env, TIDINGS_CONFIG: this.#saveEarlierSettings() } : this.env;
+    const env = rejectsOpen(program) ? { ...this.env, TIDINGS_CONFIG: this.#saveEarlierSettings() } : this.env;
     return spawnChild(resolve(program), args, { cwd: this.home, env, ...options });
   }
 

@@ -45,8 +45,6 @@ export class Fleet {
     this.hooks = await new Hooks().start(defer);
     this.refusingHook = await new RefusingHook().start(defer);
     const LD_PRELOAD = setup.cores && buildCoresLibrary(setup.cores);
-    // `Node` gives this program only settings that the previous release knows.
-    if (options.older) process.env.TIDINGS_PREVIOUS = options.older;
     for (let index = 0; index < setup.nodeCount; index++) {
       const env = { TIDINGS_NODE__NAME: `node-${index}`, TIDINGS_NODE__SHARDS: String(setup.shards[index]), LD_PRELOAD };
       nodes.push(new Node(defer, formatConfig(setup, this.hooks.url, this.refusingHook.url), { env, hasFixedPorts: true }));

@@ -1,4 +1,5 @@
 // Named applications and the node's own clients do not get each other's events.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { fileURLToPath } from "node:url";

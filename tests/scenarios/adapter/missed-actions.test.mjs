@@ -1,5 +1,5 @@
 // A server that holds clients catches up on the backends' actions when it links again.
-// needs: namespaces alone
+// needs: namespaces, cores=2
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { rmSync } from "node:fs";

@@ -1,4 +1,5 @@
 // Servers and nodes that start, stop and fail.
+// needs: nodes=4
 import assert from "node:assert/strict";
 import { check, collect, once, runChecks, until } from "../../clients/lib/check.mjs";
 import { API_KEY, atExit, BACKPLANE, formCluster, Node, startCluster, startNode } from "../../clients/lib/node.mjs";
@@ -128,4 +129,4 @@ check("a burst far above cluster.queue is slowed down, not dropped", async (clea
 });
 
 // Loading a copy of the package blocks the event loop that all checks share.
-await runChecks({ concurrency: 2 });
+await runChecks({ isSerial: true });

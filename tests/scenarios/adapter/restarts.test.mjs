@@ -1,4 +1,5 @@
 // A rolling restart. A node waits 6 s for its servers to move, so no other check may block this process.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { WebSocketServer } from "ws";
 import { check, runChecks } from "../../clients/lib/check.mjs";

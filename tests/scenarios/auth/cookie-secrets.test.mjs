@@ -1,4 +1,5 @@
 // The rotation of `auth.secrets`, as that setting describes it.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";

@@ -1,4 +1,5 @@
 // A cookie login's claims after a removal, after an invitation and at a refresh, with default settings.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { check, once, runChecks, until } from "../../clients/lib/check.mjs";
 import { connectClient, reconnect, roomsOf, subscribe, takeOffline } from "../../clients/lib/clients.mjs";
@@ -216,4 +217,4 @@ check("refresh() presents a new JWT in a cookie", async (defer) => {
   await until("it has the room", () => view.status === "live");
 });
 
-await runChecks({ concurrency: 4 });
+await runChecks();

@@ -1,4 +1,5 @@
 // Settings that would leak stop a node, and a grant gives no more than it says.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";

@@ -1,4 +1,5 @@
 // Logins that the node checks by asking the application, and credentials in the connect hook.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";

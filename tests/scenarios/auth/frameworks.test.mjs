@@ -1,6 +1,6 @@
 // Real login frameworks, with the settings and the code of docs/frameworks.md. Each application cites its framework's source.
 // Sessions last days. The test advances the clocks of the application and the browser, so nothing expires because the machine is slow.
-// needs: alone
+// needs: cores=1, nodes=3
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { check, once, runChecks, until } from "../../clients/lib/check.mjs";

@@ -1,4 +1,5 @@
 // Logins with tokens: where clients put them, what is rejected, expiry and logout.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { createHmac, generateKeyPairSync, sign } from "node:crypto";
 import { symlinkSync, writeFileSync } from "node:fs";

@@ -1,5 +1,6 @@
 // Chromium logs in at a real OpenID provider, whose tokens live 5 s, and runs the manual's client. It must get every
 // event once and in order, over a key rotation, an outage of the provider and a killed node.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { createServer } from "node:http";

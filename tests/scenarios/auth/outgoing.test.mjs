@@ -1,5 +1,6 @@
 // The node's outgoing requests: proxies, certificates, redirects, compression and backoff.
 // The variables follow the section ENVIRONMENT of curl(1), and the tunnel RFC 9110, 9.3.6.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
@@ -177,4 +178,4 @@ check("a hook's Retry-After holds for later events too", async (defer) => {
 });
 
 // This process is also the issuer, which must respond within 5 s. A check with 100 clients would delay it.
-await runChecks({ concurrency: 1 });
+await runChecks({ isSerial: true });

@@ -1,4 +1,5 @@
 // An action that empties a room also ends the subscriptions to it that still wait for their hook.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { Emitter } from "@socket.io/redis-emitter";
 import { Redis } from "ioredis";

@@ -1,4 +1,5 @@
 // Room permissions from claims, guests, presence, and events between clients.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { check, collect, once, runChecks, until } from "../../clients/lib/check.mjs";
 import { connectClient, roomsOf, subscribe, tryLogin, userOf } from "../../clients/lib/clients.mjs";

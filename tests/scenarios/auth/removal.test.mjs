@@ -1,4 +1,5 @@
 // What a client loses while it is offline stays lost when it recovers.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { Emitter } from "@socket.io/redis-emitter";
 import { Redis } from "ioredis";

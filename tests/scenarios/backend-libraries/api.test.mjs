@@ -1,5 +1,5 @@
 // Each method of `Api` against real nodes.
-// needs: alone
+// needs: cores=2, nodes=4
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { inspect } from "node:util";

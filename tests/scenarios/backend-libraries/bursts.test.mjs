@@ -1,5 +1,5 @@
 // Calls of `Api` that start together wait for their turn.
-// needs: alone
+// needs: cores=2
 import assert from "node:assert/strict";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { API_KEY, atExit, startNode } from "../../clients/lib/node.mjs";
@@ -54,4 +54,4 @@ for (const backend of API_BACKENDS.filter(({ name }) => name !== "Python")) {
   });
 }
 
-await runChecks({ concurrency: 2, deadlineMs: 180_000 });
+await runChecks({ deadlineMs: 180_000 });

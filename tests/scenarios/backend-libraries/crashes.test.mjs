@@ -1,4 +1,5 @@
 // Every library sends numbered events while three nodes are killed in turn.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { sleep, until } from "../../clients/lib/check.mjs";
 import { connectClient, subscribe } from "../../clients/lib/clients.mjs";

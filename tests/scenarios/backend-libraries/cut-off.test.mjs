@@ -1,5 +1,5 @@
 // The libraries send to a node that is cut off from its two peers, and that accepts events without a quorum.
-// needs: namespaces
+// needs: namespaces, nodes=3
 import assert from "node:assert/strict";
 import { check, runChecks } from "../../clients/lib/check.mjs";
 import { connectClient, subscribe } from "../../clients/lib/clients.mjs";

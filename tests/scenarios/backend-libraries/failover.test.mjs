@@ -1,5 +1,5 @@
 // Where `Api` and `Emitter` retry. Proxies in front of one node play several nodes; crashes.test.mjs has real ones.
-// needs: alone
+// needs: cores=1
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
@@ -343,4 +343,4 @@ for (const [sender, create] of senders) {
   check(`${sender} moves after lasting unavailable`, async (defer) => emitTwice((await startPair(defer, refuse("unavailable"))).urls));
 }
 
-await runChecks({ concurrency: 24 });
+await runChecks();

@@ -1,4 +1,5 @@
 // `verifyHook` and `verify_hook`, with requests that a real node has signed.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
 import { Random } from "../../clients/lib/random.mjs";

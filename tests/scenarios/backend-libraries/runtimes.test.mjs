@@ -1,4 +1,5 @@
 // `@tidings/emitter/api` in each runtime, installed from its tarball outside the checkout.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
 import { copyFileSync, readdirSync, writeFileSync } from "node:fs";

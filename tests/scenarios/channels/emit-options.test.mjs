@@ -1,4 +1,5 @@
 // Sends each option of an emit to each class of room: locally, through a peer, as a last value and in a replay.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import msgpack from "notepack.io";

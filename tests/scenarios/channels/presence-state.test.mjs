@@ -1,4 +1,5 @@
 // Members of a room see each other's states.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { isDeepStrictEqual } from "node:util";
 import { check, collect, runChecks, until } from "../../clients/lib/check.mjs";

@@ -1,4 +1,5 @@
 // Conflation per event name, and what `tidings check` says about a channel's settings.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { isDeepStrictEqual } from "node:util";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";

@@ -1,4 +1,5 @@
 // @tidings/client, as packed, against a node. Each check has its own user and rooms.
+// needs: nodes=4
 import assert from "node:assert/strict";
 import { isDeepStrictEqual } from "node:util";
 import { Server } from "socket.io";

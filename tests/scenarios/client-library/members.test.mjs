@@ -1,4 +1,5 @@
 // @tidings/client without React: presence, events between members, and the ways back after a logout or a removal.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { isDeepStrictEqual } from "node:util";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";

@@ -1,4 +1,5 @@
 // The manual's React example and the hooks of @tidings/client in Chromium, under StrictMode.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { until } from "../../clients/lib/check.mjs";
 import { connectClient } from "../../clients/lib/clients.mjs";

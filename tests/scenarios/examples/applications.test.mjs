@@ -1,6 +1,6 @@
 // The applications in docs/examples, each started by its command, in Chromium.
 // `--only` selects an example, and SCREENSHOTS is a directory for a picture of each.
-// needs: alone
+// needs: cores=1, nodes=3
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { existsSync, renameSync, writeFileSync } from "node:fs";

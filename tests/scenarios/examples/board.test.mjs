@@ -1,6 +1,6 @@
 // docs/examples/board and docs/server-rendered.md, in Chromium behind Caddy: the page ends equal to the database.
 // ONLY selects checks by a part of their name, and SCREENSHOTS is a directory for a picture.
-// needs: alone
+// needs: cores=1, nodes=2
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { existsSync, readFileSync } from "node:fs";
@@ -518,4 +518,4 @@ check("a node that was down for 10 s, with htmx and Turbo", async (defer) => {
   await turboProject.expect(turbo, "during", "after");
 });
 
-await runChecks({ concurrency: 1, deadlineMs: 2 * TIMEOUT_MS });
+await runChecks({ isSerial: true, deadlineMs: 2 * TIMEOUT_MS });

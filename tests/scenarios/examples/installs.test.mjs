@@ -1,6 +1,6 @@
 // In a fresh checkout, an example starts and the packages install as their pages say, with npm 11 and 12.
 // npm 12 runs no scripts of dependencies, unless they are approved. This test uses the registry.
-// needs: long, alone
+// needs: long, nodes=3
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
@@ -42,4 +42,4 @@ for (const [name, npm] of [["the npm of Node.js"], ["npm 12", join(ROOT, "tests/
   });
 }
 
-await runChecks({ concurrency: 1, deadlineMs: TIMEOUT_MS });
+await runChecks({ isSerial: true, deadlineMs: TIMEOUT_MS });

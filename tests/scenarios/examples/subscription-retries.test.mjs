@@ -82,4 +82,4 @@ for (const page of ["README.md", "docs/examples/README.md", "docs/examples/login
   }
 }
 
-await runChecks({ concurrency: 16 });
+await runChecks();

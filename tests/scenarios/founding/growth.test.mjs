@@ -1,4 +1,5 @@
 // A standalone node grows into a cluster, and stalls, crashes or stops before the others have its history.
+// needs: nodes=4
 import { check, runChecks, sleep, until } from "../../clients/lib/check.mjs";
 import { TIMEOUT_MS } from "../outages/support.mjs";
 import {
@@ -63,4 +64,4 @@ check("new nodes that restart without the old one do not call their empty histor
   await assertLossIsAnnounced(added[0]);
 });
 
-await runChecks({ concurrency: 3, deadlineMs: 120_000 });
+await runChecks({ deadlineMs: 120_000 });

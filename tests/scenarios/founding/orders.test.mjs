@@ -1,4 +1,5 @@
 // Machines with the same settings start in any order. They are empty, wiped, cloned, restored, or have run alone.
+// needs: nodes=6
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
@@ -249,4 +250,4 @@ check("a node that joined late opens all slots alone, and displaces no history",
   await assertHasPast(late, session);
 });
 
-await runChecks({ concurrency: 4, deadlineMs: 120_000 });
+await runChecks({ deadlineMs: 120_000 });

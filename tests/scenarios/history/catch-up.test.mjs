@@ -1,4 +1,5 @@
 // Subscriptions that ask for a room's earlier events, and the HTTP route for them.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import net from "node:net";
 import { check, collect, once, runChecks, until } from "../../clients/lib/check.mjs";

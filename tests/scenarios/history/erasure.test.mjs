@@ -1,5 +1,5 @@
 // Expired and deleted payloads leave the disk within a day. libfaketime moves the nodes' wall clock.
-// needs: namespaces, preload
+// needs: namespaces, preload, nodes=3
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { renameSync, writeFileSync } from "node:fs";
@@ -99,4 +99,4 @@ check("a node that was away for longer than a deletion is remembered erases its 
   await until("the payloads leave all disks", () => nodes.every(isErased), TIMEOUT_MS);
 });
 
-await runChecks({ concurrency: 3 });
+await runChecks();

@@ -1,4 +1,5 @@
 // The recoverable events of a linked server whose link breaks, whose node stops, or whose nodes are far apart.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { startUnevenNetwork } from "../../clients/lib/delayed-network.mjs";
 import { startServer, startTap, WAYS } from "../../clients/adapter/support.mjs";
@@ -155,4 +156,4 @@ check("the value of a rejoined room follows the notice of its loss", async (defe
 });
 
 // Encoding the large events blocks this process, which would use up the timeouts of concurrent checks.
-await runChecks({ concurrency: 1 });
+await runChecks({ isSerial: true });

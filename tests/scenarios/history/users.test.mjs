@@ -1,4 +1,5 @@
 // A recoverable channel for `user:{user}` makes the emits to a user recoverable, as docs/concepts.md describes.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { docExample } from "../../clients/lib/manual.mjs";

@@ -83,4 +83,4 @@ check("a join in a snapshot's result takes effect", async (defer) => {
   assert.deepEqual(await roomsOf(hook.node, socket), ["doc:a", "readers"]);
 });
 
-await runChecks({ concurrency: 3 });
+await runChecks();

@@ -1,4 +1,5 @@
 // A hook learns which rooms are occupied, and who is in them.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { check, runChecks, sleep, until } from "../../clients/lib/check.mjs";
 import { connectClient, reconnect, subscribe } from "../../clients/lib/clients.mjs";
@@ -214,5 +215,4 @@ check("settings that would miss reports are refused", async (defer) => {
   }
 });
 
-// A client must return within 3 s, which more clusters at once can prevent on two cores.
-await runChecks({ concurrency: 3, deadlineMs: 4 * TIMEOUT_MS });
+await runChecks({ deadlineMs: 4 * TIMEOUT_MS });

@@ -1,5 +1,5 @@
 // A hook's actions at a node that cannot store them: the client gets the result's `ack` only if they have taken effect.
-// needs: namespaces
+// needs: namespaces, nodes=3
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { mkdirSync, writeFileSync } from "node:fs";

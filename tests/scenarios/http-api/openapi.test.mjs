@@ -1,4 +1,5 @@
 // Validates real responses of every route of the private API against the OpenAPI description that the node serves.
+// needs: nodes=4
 import assert from "node:assert/strict";
 import { appendFileSync } from "node:fs";
 import { join } from "node:path";
@@ -223,4 +224,4 @@ check("deviations from the description and untested routes are noticed", async (
   }
 });
 
-await runChecks({ concurrency: 1 });
+await runChecks({ isSerial: true });

@@ -1,5 +1,5 @@
 // Every route in every state: a response is true, is an error, or lists the nodes that it lacks.
-// needs: namespaces
+// needs: namespaces, nodes=3
 import assert from "node:assert/strict";
 import { check, runChecks } from "../../clients/lib/check.mjs";
 import { Calls } from "./calls.mjs";
@@ -28,4 +28,4 @@ for (const { name, run, cluster, options } of process.argv.includes("--slow") ? 
   });
 }
 
-await runChecks({ concurrency: 2, deadlineMs: STATE_TIMEOUT_MS });
+await runChecks({ deadlineMs: STATE_TIMEOUT_MS });

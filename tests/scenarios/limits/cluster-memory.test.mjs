@@ -1,4 +1,5 @@
 // What a node holds for the clients of its peers counts towards its budget, as docs/memory.md says.
+// needs: nodes=2
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { connectClient, subscribe } from "../../clients/lib/clients.mjs";
 import { startCluster } from "../../clients/lib/node.mjs";

@@ -78,4 +78,4 @@ check("pages list every socket once while others come and go", async (defer) => 
   }
 });
 
-await runChecks({ concurrency: 1 });
+await runChecks();

@@ -1,5 +1,5 @@
 // At the limit on open files, storage, backends and health checks go on, whoever holds the files.
-// needs: preload
+// needs: preload, nodes=2
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { chmodSync } from "node:fs";
@@ -92,4 +92,4 @@ check("doctor advises a limit that is enough", async (defer) => {
   assert.match((await node.run(["doctor"])).stdout, /ok +open files/);
 });
 
-await runChecks({ concurrency: 2 });
+await runChecks();

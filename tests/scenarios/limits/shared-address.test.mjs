@@ -1,4 +1,5 @@
 // Many users share one address, with the default limits and token or forward logins.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { WebSocket } from "ws";
 import { check, latencyLimit, once, runChecks } from "../../clients/lib/check.mjs";
@@ -111,4 +112,4 @@ check("without token logins, the eleventh handshake is rejected", async (defer) 
   assert.equal(await exhaustFloodLimit(await startNode(defer, GUESTS, AUTO)), 10);
 });
 
-await runChecks({ concurrency: 1 });
+await runChecks({ isSerial: true });

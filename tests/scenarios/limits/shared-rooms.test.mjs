@@ -1,4 +1,5 @@
 // A user's earlier socket on another node has 35 of the 50 rooms that the limit allows.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { connectClient, roomsOf, subscribe } from "../../clients/lib/clients.mjs";

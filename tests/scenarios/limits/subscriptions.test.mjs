@@ -1,4 +1,5 @@
 // The subscription limit with backend joins, recoveries and several nodes. tests/models/subscriptions has the random cases.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { check, once, runChecks, until } from "../../clients/lib/check.mjs";
 import { connectClient, reconnect, subscribe, takeOffline } from "../../clients/lib/clients.mjs";
@@ -97,4 +98,4 @@ check("a crash costs no recovery, whatever the other nodes have counted", async 
   assert.ok(await recovers(nodes[0], phone));
 });
 
-await runChecks({ concurrency: 1 });
+await runChecks({ isSerial: true });

@@ -1,5 +1,6 @@
 // A server's requests and events reach another server after its earlier joins, leaves and disconnects, and before its later ones.
 // The Redis adapter publishes all of them in order on one connection (@socket.io/redis-adapter, lib/index.ts).
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { check, once, runChecks, until } from "../../clients/lib/check.mjs";
 import { connectClient } from "../../clients/lib/clients.mjs";
@@ -56,4 +57,4 @@ for (const size of [1, 2]) {
   });
 }
 
-await runChecks({ concurrency: 1 });
+await runChecks();

@@ -1,5 +1,6 @@
 // `socketsJoin`, `socketsLeave` and `disconnectSockets` reach the same clients as an emit, also from a server that is
 // alone, closed or exiting, and do not undo what the server does next.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { connectClient as connectToServer, eventsUntilEnd, startServer, WAYS } from "../../clients/adapter/support.mjs";
@@ -113,4 +114,4 @@ for (const [way, application] of [["server", ""], ["server", "shop"], ["adapter"
   });
 }
 
-await runChecks({ concurrency: 3 });
+await runChecks();

@@ -94,4 +94,4 @@ check("bytes from another server, which recovery may keep", async (defer) => {
   assert.deepEqual([sent[0], data.key].map((bytes) => Buffer.from(bytes.buffer).toString()), ["tea", "key"]);
 });
 
-await runChecks({ concurrency: 1 });
+await runChecks({ isSerial: true });

@@ -1,4 +1,5 @@
 // One DNS name links a server to every node, whatever their public listeners are like.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import dns from "node:dns";
@@ -316,4 +317,4 @@ check("a node without a link refuses a login that the server would need too", as
   assert.equal(await willRetry(defer, node), false);
 });
 
-await runChecks({ concurrency: 3 });
+await runChecks();

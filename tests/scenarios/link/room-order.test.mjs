@@ -1,6 +1,7 @@
 // Broadcasts keep their order with joins, leaves and disconnects, also in a recoverable room that another node owns.
 // In Socket.IO, `addAll` and `del` are synchronous (socket.io-adapter, lib/in-memory-adapter.ts), and the Redis adapter publishes
 // socket actions and broadcasts in order on one connection (@socket.io/redis-adapter, lib/index.ts).
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { Emitter } from "@socket.io/redis-emitter";
 import Redis from "ioredis";
@@ -185,4 +186,4 @@ check("a frozen node does not keep events from the other nodes' clients", async 
   if (!isLinkedToAll) await until("the node logs the timeout", () => nodes[0].log.includes("may take effect out of order"));
 });
 
-await runChecks({ concurrency: 1 });
+await runChecks({ isSerial: true });

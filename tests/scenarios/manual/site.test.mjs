@@ -1,4 +1,5 @@
 // Builds the manual's site, and reads every page of it in Chromium at a phone's width.
+// needs: cores=1
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { existsSync, readFileSync } from "node:fs";

@@ -1,5 +1,6 @@
 // Change streams and snapshots through failovers, upgrades and restores. TIDINGS_PREVIOUS is the daemon of 0.5.0.
-// needs: long, previous=ae2b5725
+// The members of a replica set count as nodes.
+// needs: long, previous=ae2b5725, nodes=6
 import assert from "node:assert/strict";
 import { parseEnv } from "node:util";
 import { runInNewContext } from "node:vm";
@@ -180,4 +181,4 @@ check("queued snapshots wait for more than two timeouts, and have only the liste
   for (const reply of replies) assert.deepEqual(reply.snapshot ?? reply, { cash: 5 });
 });
 
-await runChecks({ concurrency: 2, deadlineMs: 180_000 });
+await runChecks({ deadlineMs: 180_000 });

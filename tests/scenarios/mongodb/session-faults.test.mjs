@@ -1,5 +1,5 @@
 // Sessions and `tidings migrate` with paused members of a replica set, and behind mongos.
-// needs: long
+// needs: long, nodes=3
 import assert from "node:assert/strict";
 import { MongoClient } from "mongodb";
 import { startReplicaSet, waitFor } from "./replica-set.mjs";
@@ -115,4 +115,4 @@ check("sessions are polled behind mongos", async (defer) => {
   await until("the socket is disconnected", () => !socket.connected, latencyLimit(2000));
 });
 
-await runChecks({ concurrency: 1, deadlineMs: 120_000 });
+await runChecks({ isSerial: true, deadlineMs: 120_000 });

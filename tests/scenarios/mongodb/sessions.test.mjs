@@ -1,4 +1,5 @@
 // Logouts of an application's sessions in MongoDB, and the findings of `tidings doctor`. The checks share one server.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
 import { startReplicaSet, waitFor } from "./replica-set.mjs";
@@ -180,4 +181,4 @@ check("doctor finds misspelt names", async () => {
   }
 });
 
-await runChecks({ concurrency: 1 });
+await runChecks({ isSerial: true });

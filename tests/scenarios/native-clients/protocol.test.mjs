@@ -1,4 +1,5 @@
 // What libraries without recovery, booleans or a browser's origin need from the node.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { createServer } from "node:http";
 import { check, once, runChecks, until } from "../../clients/lib/check.mjs";

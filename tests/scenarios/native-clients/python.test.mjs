@@ -1,4 +1,5 @@
 // The Python client of docs/native-clients.md, run from the page's text with the real python-socketio.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -141,4 +142,4 @@ check("a client stops, and says why, when it is refused or disconnected", async 
   assert.deepEqual([mistaken.stopReason.code, mistaken.reloads], ["unknown_event", []]);
 });
 
-await runChecks({ concurrency: 4, deadlineMs: 120_000 });
+await runChecks({ deadlineMs: 120_000 });

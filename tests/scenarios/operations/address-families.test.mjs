@@ -43,4 +43,4 @@ check("IPv4 is served where IPv6 is turned off", async (defer) => {
   await assertServes(defer, {}, false);
 });
 
-await runChecks({ concurrency: 1 });
+await runChecks({ isSerial: true });

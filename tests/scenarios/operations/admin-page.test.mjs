@@ -1,4 +1,5 @@
 // The admin pages of two nodes on one host name, as through two tunnels, in Chromium.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { openBrowser } from "../../browser/chromium.mjs";
 import { check, runChecks } from "../../clients/lib/check.mjs";
@@ -42,4 +43,4 @@ check("revoking an unknown user is no success", async (defer) => {
   assert.equal(await result.getAttribute("class"), "notice");
 });
 
-await runChecks({ concurrency: 1 });
+await runChecks({ isSerial: true });

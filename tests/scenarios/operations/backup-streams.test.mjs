@@ -1,4 +1,5 @@
 // `tidings backup -` and `tidings restore -`, which move a backup in and out of a container without a shell.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { readdirSync } from "node:fs";

@@ -98,4 +98,4 @@ check("a short-lived certificate is renewed halfway", async (defer) => {
   assert.equal((await node.metric("tls_certificate_expires_seconds")) - renewsAt, 3 * 86_400);
 });
 
-await runChecks({ concurrency: 2 });
+await runChecks();

@@ -1,4 +1,5 @@
 // Mistakes in setting up logins, hooks and ports lead to their cause.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { get } from "node:http";
 import { buffer } from "node:stream/consumers";

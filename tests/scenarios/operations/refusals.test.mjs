@@ -1,4 +1,5 @@
 // A refused request has its cause in the log, in `tidings tail` and in `tidings doctor`.
+// needs: nodes=4
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";

@@ -1,4 +1,5 @@
 // `tidings tail` and its admin route, on three nodes that all checks share.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { createInterface } from "node:readline";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
@@ -214,4 +215,4 @@ check("the route needs an admin login, and serves a limited number of watches", 
   assert.equal(await status(admin), 401);
 });
 
-await runChecks({ concurrency: 1 });
+await runChecks({ isSerial: true });

@@ -1,4 +1,5 @@
 // Checks that operators see each node's version and commit.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";

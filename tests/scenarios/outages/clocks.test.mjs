@@ -1,5 +1,5 @@
 // Reports of clocks that differ between nodes.
-// needs: preload
+// needs: preload, nodes=2
 import assert from "node:assert/strict";
 import { renameSync, writeFileSync } from "node:fs";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";

@@ -1,4 +1,5 @@
 // A command that changes shared state exits with 0 only if the change is confirmed.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { check, runChecks } from "../../clients/lib/check.mjs";
 import { startNodes, waitForDeadPeers } from "./support.mjs";
@@ -64,4 +65,4 @@ check("a change fails in the store of a stopped member", async (defer) => {
   assert.equal((await run(node, "key list")).code, 0);
 });
 
-await runChecks({ concurrency: 3 });
+await runChecks();

@@ -1,5 +1,5 @@
 // A removal that was confirmed without a paused node holds there, whatever its channels, its clients or its disk.
-// needs: namespaces
+// needs: namespaces, nodes=3
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { fileURLToPath } from "node:url";
@@ -159,4 +159,4 @@ check("disconnecting a socket spares the members of a room with its name", async
   await emitUntil(node, "lobby", "end", () => ann.notes.length > 0);
 });
 
-await runChecks({ concurrency: 3, deadlineMs: 3 * TIMEOUT_MS });
+await runChecks({ deadlineMs: 3 * TIMEOUT_MS });

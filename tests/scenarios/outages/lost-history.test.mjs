@@ -1,4 +1,5 @@
 // What readers are told about a slot whose last copy is gone.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { rmSync } from "node:fs";
 import { check, runChecks } from "../../clients/lib/check.mjs";

@@ -1,4 +1,5 @@
 // What a node does while it lacks a quorum. The simulation and the chaos test cover the end of the wait.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { check, runChecks, sleep, until } from "../../clients/lib/check.mjs";
 import { tryLogin } from "../../clients/lib/clients.mjs";
@@ -67,4 +68,4 @@ check("nodes that are no quorum of the roster do not call a session invalid", as
   assert.deepEqual([await tryLogin(stale[1], unknown), await tryLogin(stale[1], known)], ["!unavailable", "bob"]);
 });
 
-await runChecks({ concurrency: 2 });
+await runChecks();

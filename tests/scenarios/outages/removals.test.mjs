@@ -1,5 +1,5 @@
 // Removals while a client's node is paused, or while there is no quorum.
-// needs: namespaces, preload
+// needs: namespaces, preload, nodes=3
 import assert from "node:assert/strict";
 import { renameSync, writeFileSync } from "node:fs";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
@@ -103,4 +103,4 @@ check("after an outage in which removals may have expired, that node's clients d
   assert.deepEqual([eve.recoveries[0], eve.notes, ann.recoveries.includes(false)], [false, [], false]);
 });
 
-await runChecks({ concurrency: 2 });
+await runChecks();

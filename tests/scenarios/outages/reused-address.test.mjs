@@ -1,5 +1,6 @@
 // Two clusters with one key, one name and the same node names, as two releases of the Helm chart can have. Only
 // `cluster.label` tells them apart when a node of one gets an address that the other still dials.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { formCluster, Node } from "../../clients/lib/node.mjs";

@@ -1,5 +1,5 @@
 // A node that was cut off beyond the grace period catches up on linked servers' actions, and so do its adapters.
-// needs: namespaces
+// needs: namespaces, nodes=3
 import assert from "node:assert/strict";
 import { connectClient as connectToServer, startServer } from "../../clients/adapter/support.mjs";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
@@ -79,4 +79,4 @@ check("a backend's removal reaches the adapter of a node that returns", async (d
   assert.deepEqual([eve.socket.rooms.has("plan"), eve.received], [false, []]);
 });
 
-await runChecks({ concurrency: 3, deadlineMs: 3 * TIMEOUT_MS });
+await runChecks({ deadlineMs: 3 * TIMEOUT_MS });

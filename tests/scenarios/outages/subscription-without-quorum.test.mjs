@@ -1,4 +1,5 @@
 // A subscription that only a cut-off node has recorded does not vanish unnoticed with that node.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { reconnect, subscribe } from "../../clients/lib/clients.mjs";

@@ -1,5 +1,5 @@
 // Live events that outpace the link to a peer slow their sender down, and none that was accepted is lost.
-// needs: namespaces
+// needs: namespaces, nodes=3
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { Emitter } from "@socket.io/redis-emitter";
@@ -120,4 +120,4 @@ check("slow readers on a peer slow down their own room's sender, and hold up no 
   assert.ok(readers[0].notes.length < 8, "the other room waited for the readers");
 });
 
-await runChecks({ concurrency: 2, deadlineMs: 150_000 });
+await runChecks({ deadlineMs: 150_000 });

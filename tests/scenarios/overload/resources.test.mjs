@@ -1,5 +1,5 @@
 // A node that is short of threads or mappable memory goes on, or refuses to start.
-// needs: preload
+// needs: preload, nodes=3
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";

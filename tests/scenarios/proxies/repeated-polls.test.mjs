@@ -1,4 +1,5 @@
 // A poll or POST that a browser or proxy repeats ends the transport, so that the client recovers.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";

@@ -1,4 +1,5 @@
 // Routing and `PUBSUB` queries of `listen.pubsub` across nodes.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { BACKPLANE, startCluster } from "../../clients/lib/node.mjs";
@@ -83,4 +84,4 @@ check("a publish waits until all nodes know its connection's subscription", asyn
   assert.notEqual(await nodes[0].metric('cluster_peer_alive{peer="node-1"}'), 1);
 });
 
-await runChecks({ concurrency: 2 });
+await runChecks();

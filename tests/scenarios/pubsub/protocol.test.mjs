@@ -1,4 +1,5 @@
 // `listen.pubsub` beside a real Redis 7, byte for byte, and its limits.
+// needs: nodes=7
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { io as connect } from "socket.io-client";

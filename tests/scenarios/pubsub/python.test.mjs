@@ -1,4 +1,5 @@
 // Two processes each of Flask-SocketIO and python-socketio, on one node and on two of three, across a node's restart.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { io as connect } from "socket.io-client";

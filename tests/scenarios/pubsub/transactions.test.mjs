@@ -138,4 +138,4 @@ check("a transaction counts against the memory budget until its connection ends"
   assert.equal(await node.metric("pubsub_messages_total"), 0);
 });
 
-await runChecks({ concurrency: 2 });
+await runChecks();

@@ -1,5 +1,5 @@
 // `tidings cluster rebalance` and `cluster.rebalance_on_join` on two nodes. Clients play the load balancer.
-// needs: alone
+// needs: cores=1, nodes=2
 import assert from "node:assert/strict";
 import { check, collect, runChecks, until } from "../../clients/lib/check.mjs";
 import { startNode } from "../../clients/lib/node.mjs";

@@ -1,4 +1,5 @@
 // Linked servers and a node that has just been added.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { once as nextEvent } from "node:events";
 import msgpack from "notepack.io";

@@ -1,6 +1,6 @@
 // Three nodes with 3,000 clients behind nginx grow to six. Within two minutes each has its share within 20 %, and every
 // client has received every event once and in order.
-// needs: long, namespaces
+// needs: long, namespaces, nodes=6
 import assert from "node:assert/strict";
 import { parseArgs } from "node:util";
 import { sleep, until } from "../../clients/lib/check.mjs";

@@ -1,5 +1,5 @@
 // The readers of docs/sse.md show a whole answer, or report that it is incomplete.
-// needs: alone
+// needs: cores=2, nodes=2
 import assert from "node:assert/strict";
 import { symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";

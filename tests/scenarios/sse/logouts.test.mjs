@@ -1,4 +1,5 @@
 // The last id of an ended login does not end the next login's stream.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { check, runChecks } from "../../clients/lib/check.mjs";
 import { serveJson } from "../../clients/lib/json-server.mjs";

@@ -1,4 +1,5 @@
 // Operators' commands treat event streams like other sockets.
+// needs: nodes=3
 import assert from "node:assert/strict";
 import { EventSource } from "eventsource";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
@@ -53,4 +54,4 @@ check("tail shows a stream without its token", async (defer) => {
   assert.ok(!text.includes(token));
 });
 
-await runChecks({ concurrency: 1 });
+await runChecks({ isSerial: true });

@@ -1,4 +1,5 @@
 // The raw format, read by the npm package eventsource, which follows WHATWG HTML, section 9.2.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { EventSource } from "eventsource";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
@@ -173,4 +174,4 @@ check("the default format has no markup either", async (defer) => {
   assert.deepEqual([event, args], ["<i>", ["<b>&amp;</b> end"]]);
 });
 
-await runChecks({ concurrency: 4 });
+await runChecks();

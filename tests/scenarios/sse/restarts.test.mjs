@@ -1,5 +1,5 @@
 // Six SSE clients read from three nodes behind nginx, through a kill and a rolling restart.
-// needs: alone
+// needs: cores=1, nodes=3
 import assert from "node:assert/strict";
 import { sleep, until } from "../../clients/lib/check.mjs";
 import { docExample } from "../../clients/lib/manual.mjs";

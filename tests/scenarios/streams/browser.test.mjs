@@ -1,5 +1,5 @@
 // Two tabs in Chromium read answers from three nodes, through a reload, a killed node, a stop and a killed writer.
-// needs: long
+// needs: long, nodes=3
 import assert from "node:assert/strict";
 import { until } from "../../clients/lib/check.mjs";
 import { docExample } from "../../clients/lib/manual.mjs";

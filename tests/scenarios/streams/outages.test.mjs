@@ -1,5 +1,5 @@
 // Streams through long silences of their writers and nodes.
-// needs: long
+// needs: long, nodes=3
 import assert from "node:assert/strict";
 import { check, runChecks, sleep } from "../../clients/lib/check.mjs";
 import { startCluster, startNode } from "../../clients/lib/node.mjs";

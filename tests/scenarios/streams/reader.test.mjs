@@ -1,4 +1,5 @@
 // `readStream` with streams that are written over HTTP, and with a node that is out of reach.
+// needs: nodes=2
 import assert from "node:assert/strict";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { roomsOf } from "../../clients/lib/clients.mjs";

@@ -209,4 +209,4 @@ check("a chunk that is too large fails no other stream", async () => {
   assert.deepEqual(await Promise.all(streams.map((it) => it.ended)), ["finished", "failed", "finished"]);
 });
 
-await runChecks({ concurrency: 8, deadlineMs: 2 * TIMEOUT_MS });
+await runChecks({ deadlineMs: 2 * TIMEOUT_MS });

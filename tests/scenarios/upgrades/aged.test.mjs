@@ -1,5 +1,5 @@
 // Nodes that TIDINGS_PREVIOUS, a build of 0.2.0, has aged are upgraded with all the events that they still hold.
-// needs: long, previous=3fb86e2d
+// needs: long, previous=3fb86e2d, nodes=3
 import assert from "node:assert/strict";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
@@ -91,4 +91,4 @@ check("a cluster keeps its events if all nodes are upgraded at once", async (def
   await replaceDisks(nodes);
 });
 
-await runChecks({ concurrency: 1, deadlineMs: 400_000 });
+await runChecks({ isSerial: true, deadlineMs: 400_000 });

@@ -1,5 +1,5 @@
 // Clusters that 0.4.0 has founded, or has begun to, keep their history when they are upgraded and get new machines.
-// needs: long, previous=85957f34
+// needs: long, previous=85957f34, nodes=3
 import assert from "node:assert/strict";
 import { check, runChecks, sleep, until } from "../../clients/lib/check.mjs";
 import { Member } from "../../clients/lib/member.mjs";
@@ -75,4 +75,4 @@ check("a single node with a key is upgraded, and grows", async (defer) => {
   await assertHasPast(machines[2], session);
 });
 
-await runChecks({ concurrency: 3, deadlineMs: 180_000 });
+await runChecks({ deadlineMs: 180_000 });

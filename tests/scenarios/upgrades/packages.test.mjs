@@ -1,5 +1,5 @@
 // The packages of 0.5.0 work with this node, and their servers with those of this version.
-// needs: long, previous=ae2b5725
+// needs: long, previous=ae2b5725, nodes=2
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { symlinkSync } from "node:fs";

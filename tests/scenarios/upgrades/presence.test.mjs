@@ -1,5 +1,5 @@
 // Disconnects and presence work while a cluster is upgraded.
-// needs: long, previous=ae2b5725
+// needs: long, previous=ae2b5725, nodes=3
 import assert from "node:assert/strict";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { connectClient, reconnect, subscribe } from "../../clients/lib/clients.mjs";

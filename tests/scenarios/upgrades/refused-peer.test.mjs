@@ -1,5 +1,5 @@
 // A node refuses peers that are older than the previous version. TIDINGS_PREVIOUS is a build of 0.4.0.
-// needs: long, previous=85957f34
+// needs: long, previous=85957f34, nodes=3
 import assert from "node:assert/strict";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { CHAT, Member, range } from "../../clients/lib/member.mjs";

@@ -1,5 +1,5 @@
 // Polls in a cluster with a node of 0.5.0.
-// needs: long, previous=ae2b5725
+// needs: long, previous=ae2b5725, nodes=2
 import assert from "node:assert/strict";
 import { check, runChecks } from "../../clients/lib/check.mjs";
 import { CHAT } from "../../clients/lib/member.mjs";

@@ -1,5 +1,5 @@
 // Versions, retries and removals in a cluster that is upgraded from TIDINGS_PREVIOUS, a build of 0.5.0.
-// needs: long, previous=ae2b5725
+// needs: long, previous=ae2b5725, nodes=3
 import assert from "node:assert/strict";
 import { Emitter } from "@socket.io/redis-emitter";
 import Redis from "ioredis";

@@ -1,5 +1,5 @@
 // A cluster of TIDINGS_PREVIOUS, the oldest build of 0.1, is upgraded with all its nodes stopped.
-// needs: long, previous=8fba9f1b
+// needs: long, previous=8fba9f1b, nodes=3
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { io } from "socket.io-client";

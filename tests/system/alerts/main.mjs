@@ -1,7 +1,8 @@
 // Stages incidents on real nodes, and checks the alerts and the findings of `tidings doctor`.
+// needs: long, nodes=4
 import { runChecks } from "../../clients/lib/check.mjs";
 import "./mongodb.mjs";
 import "./cluster.mjs";
 import "./clients.mjs";
 
-await runChecks({ concurrency: 2, deadlineMs: 300_000 });
+await runChecks({ deadlineMs: 300_000 });

@@ -1,5 +1,6 @@
 // Runs two client generators and Schemathesis on the description that a node serves.
 // TIDINGS_BINARY is the daemon's path. SEED replaces Schemathesis's seed.
+// needs: long
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { copyFileSync, writeFileSync } from "node:fs";
