@@ -1,6 +1,9 @@
 # The quick tier, for each commit. Sourced by tests/run, after select.sh.
 # shellcheck shell=bash disable=SC2034,SC2154
 
+# Their own names select nothing, because all tests of one would take too long.
+behaviour_folders='^(tests/(node|cluster|trader|scenarios)|[a-z]+/tests/e2e)/'
+
 # Usage: select_quick_tier [COMMIT]. Fills `quick_selection` with the lints and the test files for a change.
 select_quick_tier() {
     local base=${1:-HEAD} changed file
@@ -31,7 +34,7 @@ tests_of_feature() {
     while [[ $path == */* ]]; do
         name=${path##*/} path=${path%/*}
         [[ ! $name =~ ^(src|tests|lib|main|index)$ ]] || continue
-        found=$(grep -E '^tests/(node|cluster|trader|scenarios)/|/e2e/' <<<"$test_files" | paths_with_name "$name")
+        found=$(grep -E "$behaviour_folders" <<<"$test_files" | paths_with_name "$name" "$behaviour_folders")
         [[ -z $found ]] || { echo "$found"; return; }
     done
     case $1 in

@@ -98,9 +98,10 @@ list_test_files() {
 # Usage: files_of_feature NAME
 files_of_feature() { [[ ! $1 =~ ^[a-z0-9_-]+$ ]] || list_test_files . | paths_with_name "$1"; }
 
-# Usage: paths_with_name NAME. Prints the paths of its input that have NAME as whole words, each singular or plural.
+# Usage: paths_with_name NAME [PATTERN]. Prints the paths of its input that have NAME as whole words, each singular or
+# plural, outside the part that matches PATTERN.
 paths_with_name() {
-    awk -v name="$1" '
+    awk -v name="$1" -v ignored="${2:-^$}" '
         # Gives both forms of a word the same stem, also for retries, cookies, caches and classes.
         function stems(text,    words, count, i, word, result) {
             count = split(text, words, "[/_.-]")
@@ -116,7 +117,7 @@ paths_with_name() {
             }
             return result " "
         }
-        { path = $0; sub(/\.[a-z]+$/, "", path) }
+        { path = $0; sub(/\.[a-z]+$/, "", path); sub(ignored, "", path) }
         index(stems(path), stems(name))'
 }
 
