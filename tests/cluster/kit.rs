@@ -11,6 +11,7 @@ const NODE_COUNT: usize = 3;
 
 /// Starts a cluster of three conformance servers.
 async fn start_three_servers(dir: &Path) -> Vec<ConformanceServer> {
+    tidings_tests::reserve_nodes(NODE_COUNT);
     let key = dir.join("cluster.key");
     std::fs::write(&key, generate_cluster_key()).expect("failed to write the cluster key");
     let addresses: Vec<String> = (0..NODE_COUNT)

@@ -1,4 +1,4 @@
 // Every route in the states that take minutes to reach.
-// needs: long, namespaces, nodes=3
+// needs: long, namespaces, cores=2, nodes=8
 process.argv.push("--slow");
 await import("./routes.test.mjs");

@@ -1,5 +1,6 @@
 // Every route in every state: a response is true, is an error, or lists the nodes that it lacks.
-// needs: namespaces, nodes=3
+// Each state keeps a core busy. With less, a failover is so slow that nodes make their clients reconnect.
+// needs: namespaces, cores=2, nodes=8
 import assert from "node:assert/strict";
 import { check, runChecks } from "../../clients/lib/check.mjs";
 import { Calls } from "./calls.mjs";
