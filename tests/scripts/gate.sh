@@ -29,12 +29,16 @@ cargo_options=(--locked --profile "$profile" --workspace)
 cargo_test=(tests/scripts/cargo-test "${cargo_options[@]}")
 behaviour_tests=("${cargo_test[@]}" --test node --test cluster --test trader --)
 
-# Usage: build_programs [OPTION]...
 build_programs() {
-    cargo build --quiet "${cargo_options[@]}" --bins --test node --test cluster --test trader "$@"
+    cargo build --quiet "${cargo_options[@]}" --bins --test node --test cluster --test trader
     # Write out the compiler's output, which could otherwise delay the nodes' disk flushes.
     sync
 }
+
+# `--tests` would omit the targets with `test = false`, even beside `--test`.
+all_targets=(--lib --bins --test '*')
+
+build_everything() { cargo test --quiet --no-run "${cargo_options[@]}" "${all_targets[@]}" && build_programs; }
 
 is_built=
 # Waits for the build in the background, or builds now. Ends the run if the build fails.
@@ -58,11 +62,12 @@ check_filters() {
 }
 
 # Cargo locks its target directory, so Clippy needs another to run beside a build.
-clippy=(cargo clippy --quiet --locked --target-dir "$target/clippy" --workspace --lib --bins --tests --test '*' -- -D warnings)
+# The profile `test` includes the unit tests.
+clippy=(cargo clippy --quiet --locked --target-dir "$target/clippy" --workspace --profile test "${all_targets[@]}" -- -D warnings)
 
 # Uses the CPU time that a run leaves idle while it downloads, and while tests wait.
 start_background_builds() {
-    start_step 'build' build_programs --tests
+    start_step 'build' build_everything
     repeat=$(printf '%q ' "${clippy[@]}") start_step 'Clippy' nice -n 19 "${clippy[@]}"
 }
 
