@@ -23,6 +23,7 @@ async fn wait_for_change_stream(node: &RunningNode) {
 
 #[tokio::test]
 async fn login_and_logout_apply_on_all_nodes() {
+    tidings_tests::reserve_nodes(3);
     let mongo = Mongod::new_database_on_shared_server().await;
     let cluster = ClusterBuilder::with_nodes(NODE_NAMES)
         .with_config_value("auth.mode", "session")

@@ -74,6 +74,7 @@ async fn busy_change_stream_is_released_when_reading_node_drains() {
 
 async fn assert_reader_failover(is_killed: bool) {
     const TRADE_COUNT: i32 = 150;
+    tidings_tests::reserve_nodes(3);
     let mongo = Mongod::new_database_on_shared_server().await;
     let mut cluster = start_three_nodes(mongo.uri()).await;
     cluster.wait_for_slot_owners(&["a", "b", "c"]).await;
@@ -138,6 +139,7 @@ async fn assert_reader_failover(is_killed: bool) {
 #[tokio::test]
 async fn change_stream_leaves_a_node_that_is_cut_off_from_its_peers() {
     const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(60);
+    tidings_tests::reserve_nodes(3);
     let mongo = Mongod::new_database_on_shared_server().await;
     let (cluster, network) = ClusterBuilder::with_nodes(["a", "b", "c"])
         .with_config_value("mongodb.uri", mongo.uri())
@@ -180,6 +182,7 @@ async fn change_stream_leaves_a_node_that_is_cut_off_from_its_peers() {
 #[tokio::test]
 async fn no_gap_between_snapshot_and_live_events_across_nodes() {
     const TICK_COUNT: i64 = 150;
+    tidings_tests::reserve_nodes(3);
     let mongo = Mongod::new_database_on_shared_server().await;
     let cluster = start_three_nodes(mongo.uri()).await;
     let ticks = mongo.database().collection("ticks");

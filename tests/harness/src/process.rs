@@ -32,6 +32,8 @@ pub struct Process {
 impl Process {
     /// Starts `command` with its output appended to `log`.
     pub fn spawn(name: &str, mut command: Command, log: &Path) -> Process {
+        // A later wait for the share would block the test's clients of this process.
+        reserve_nodes(1);
         let out = File::options()
             .create(true)
             .append(true)

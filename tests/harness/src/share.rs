@@ -141,8 +141,8 @@ pub fn nodes_for_cores(cores: usize) -> usize {
 
 /// Blocks until the calling test may run `nodes` nodes at once, unless it has a share already.
 ///
-/// A node's builder reserves one node, and a cluster's builder all of its own. A test that runs
-/// more calls this first.
+/// A node's builder or any other process reserves one node, and a cluster's builder all of its own.
+/// A test that runs more than its first reservation calls this before it starts anything.
 pub fn reserve_nodes(nodes: usize) {
     // A test's thread is named after its path. Threads that it starts use its share.
     let thread = thread::current();

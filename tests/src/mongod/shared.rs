@@ -44,6 +44,7 @@ impl Mongod {
     /// Returns a private database on the replica set that all tests of this binary share.
     pub async fn new_database_on_shared_server() -> PerTestDatabase {
         static NEXT_DATABASE_NUMBER: AtomicU32 = AtomicU32::new(0);
+        crate::reserve_nodes(1);
         let server_handle = SHARED_SERVER.get_or_init(start_shared_server).await;
         let number = NEXT_DATABASE_NUMBER.fetch_add(1, Ordering::Relaxed);
         let database_name = format!("test-{}-{number}", std::process::id());
