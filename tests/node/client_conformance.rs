@@ -8,6 +8,8 @@
 use tidings_tests::{ClientScript, ConformanceServer, ServerProfile, cases};
 
 async fn run_javascript_client(transports: &str) {
+    // The driver's checks run at once, so the small ones wait while the server handles megabytes.
+    tidings_tests::reserve_cores(1);
     let server = ConformanceServer::start(ServerProfile::ControlApi).await;
     ClientScript::javascript("kit.mjs")
         .arg(server.url())

@@ -40,16 +40,14 @@ all_targets=(--lib --bins --test '*')
 
 build_everything() { cargo test --quiet --no-run "${cargo_options[@]}" "${all_targets[@]}" && build_programs; }
 
-is_built=
 # Waits for the build in the background, or builds now. Ends the run if the build fails.
 finish_build() {
     if is_step_started 'build'; then
         finish_steps 'build'
         ((step_status == 0)) || exit "$step_status"
-    elif [[ -z $is_built ]]; then
+    else
         required_step 'build' build_programs
     fi
-    is_built=1
 }
 
 # Fails if a test was renamed and its filter was not.
