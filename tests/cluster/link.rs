@@ -64,6 +64,7 @@ async fn servers_linked_to_all_nodes_survive_node_crash() {
 
 /// Runs a script of `clients/adapter` against two nodes.
 async fn run_adapter_script(name: &str) {
+    tidings_tests::reserve_cores(1);
     let channels = "[channels.kept]\nrooms = ['kept:{of}']\nopen = true\nclass = 'recoverable'\n\
                     [channels.latest]\nrooms = ['latest:{of}']\nopen = true\nclass = 'conflated'\n";
     let cluster = ClusterBuilder::with_nodes(["a", "b"])

@@ -30,8 +30,14 @@ rooms = ['news']
 
 const EVENT_COUNT: usize = 200;
 
+/// Reserves a core, because a node gives up on the order once a commit has taken a second.
+fn build_node() -> NodeBuilder {
+    tidings_tests::reserve_cores(1);
+    NodeBuilder::on_tmpfs()
+}
+
 async fn start_node_with_subscriber(tables: &str) -> (RunningNode, SioClient) {
-    let node = NodeBuilder::on_tmpfs().toml_tables(&format!("{CHANNELS_TOML}{tables}"));
+    let node = build_node().toml_tables(&format!("{CHANNELS_TOML}{tables}"));
     let node = node.start().await;
     let ann = connect_subscriber(&node).await;
     (node, ann)
@@ -95,7 +101,7 @@ async fn sequential_requests_keep_order() {
 #[tokio::test]
 async fn redis_connection_keeps_order() {
     let address = port::free_loopback_address();
-    let node = NodeBuilder::on_tmpfs().with_setting("listen.redis", address.as_str());
+    let node = build_node().with_setting("listen.redis", address.as_str());
     let node = node.toml_tables(CHANNELS_TOML).start().await;
     let mut ann = connect_subscriber(&node).await;
     let events = numbered_emits().map(|emit| {

@@ -1,5 +1,6 @@
 // A node that sees 64 cores.
-// needs: preload
+// It is as busy as eight others.
+// needs: preload, nodes=8
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import { check, once, runChecks, until } from "../../clients/lib/check.mjs";

@@ -1,5 +1,6 @@
 // At the limit on open files, storage, backends and health checks go on, whoever holds the files.
-// needs: preload, nodes=2
+// A node with that many connections is as busy as eight others.
+// needs: preload, nodes=8
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { chmodSync } from "node:fs";
