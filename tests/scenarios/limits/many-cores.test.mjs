@@ -1,5 +1,5 @@
 // A node that sees 64 cores.
-// It is as busy as eight others.
+// Such a node is as busy as eight ordinary ones.
 // needs: preload, nodes=8
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
