@@ -4,12 +4,14 @@
 //! threads and returns a [`Gateway`]. [`Gateway::start_accepting`] starts accepting clients, and
 //! [`Gateway::drain`] moves them to other nodes and shuts down.
 
+mod absence;
 mod acceptor;
 mod cluster;
 mod drain;
 mod history;
 mod listening;
 mod memory;
+mod metadata;
 mod origin;
 mod rebalance;
 mod settings;
@@ -235,7 +237,7 @@ pub struct Gateway {
     /// Task that delivers committed events of recoverable rooms to the shards. Ends when the
     /// history is closed.
     history_delivery_task: tokio::task::JoinHandle<()>,
-    /// Tasks that need only the links to peers, and stop just before those.
+    /// Tasks that need only the links to peers or the store, and stop just before those.
     late_tasks: TaskGroup,
     drain: tidings_config::DrainSettings,
     channels: Reloadable<BTreeMap<String, Channel>>,
@@ -511,9 +513,14 @@ where
             tasks::sync_rate_limit_counters(rate_limits.clone(), cluster, stop)
         });
     }
+    let late_tasks = TaskGroup::new(node.clone());
+    late_tasks.spawn_graceful("run time", |stop| {
+        let history = node.recovery_service.event_log().clone();
+        absence::record_run_time(history, store.clone(), stop)
+    });
     let drain = config.drain.clone();
     Ok(Gateway {
-        late_tasks: TaskGroup::new(node.clone()),
+        late_tasks,
         node,
         rate_limits,
         store,

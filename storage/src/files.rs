@@ -60,10 +60,6 @@ impl StorePaths {
         self.root.join("state")
     }
 
-    pub(crate) fn seal_file(&self) -> PathBuf {
-        self.root.join("seal")
-    }
-
     pub(crate) fn lock_file(&self) -> PathBuf {
         self.root.join("lock")
     }

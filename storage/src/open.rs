@@ -16,7 +16,6 @@
 mod attempt;
 pub(crate) mod lock;
 pub(crate) mod quarantine;
-pub(crate) mod seal;
 mod sled_check;
 pub(crate) mod sled_memory;
 mod upgrade;
@@ -103,8 +102,7 @@ pub struct OpenReport {
     /// Whether rows other than the last writes may be missing, because this start or an earlier one
     /// found damage for which no slot table has accounted yet.
     pub was_damaged: bool,
-    /// Whether the last run closed the store cleanly. True for a new store, and false for a copy
-    /// that may be older than its original.
+    /// Whether the last run closed the store cleanly. True for a new store.
     pub was_closed_cleanly: bool,
     /// Whether the machine has not rebooted since the last run, so that even unsynced writes
     /// survived. True for a new store; false if the kernel has no boot id.
@@ -170,20 +168,13 @@ pub(crate) fn open(config: StoreConfig) -> Result<(OpenedStore, OpenReport), Ope
     let may_have_lost_rows = paths.possible_data_loss_marker().exists();
     let has_lost_only_last_writes =
         fs::read(paths.possible_data_loss_marker()).is_ok_and(|it| it == POWER_LOSS_MARKER);
-    let is_restored_copy = seal::is_restored_copy(&paths);
-    if is_restored_copy {
-        tracing::warn!(
-            "the store was restored from a copy; events and logouts since the copy are missing"
-        );
-    }
-    let has_all_rows = !may_have_lost_rows && !is_restored_copy;
     let report = OpenReport {
         was_damaged: corrupt_copy_path.is_some()
             || (last.is_none() && !is_newly_created)
             || (may_have_lost_rows && !has_lost_only_last_writes),
         is_newly_created,
-        was_closed_cleanly: is_newly_created || (clean && has_all_rows),
-        is_same_os_boot: is_newly_created || (same && has_all_rows),
+        was_closed_cleanly: is_newly_created || (clean && !may_have_lost_rows),
+        is_same_os_boot: is_newly_created || (same && !may_have_lost_rows),
         corrupt_copy_path,
         open_duration: started.elapsed(),
     };
@@ -227,7 +218,6 @@ pub(crate) fn create_store(files: &StorePaths) -> Result<StoreTables, StoreError
 fn mark_store_open(files: &StorePaths) -> io::Result<()> {
     fs::File::open(files.sled_log_file())?.sync_all()?;
     sync_parent_dir(&files.sled_log_file())?;
-    seal::renew(files)?;
     LastRunState::write(files, false)?;
     remove_if_exists(&files.corruption_marker_file())
 }

@@ -523,6 +523,13 @@ impl History {
         let _ = flushed.wait_for(|flushed| *flushed).await;
     }
 
+    /// Waits until no log depends on [`HistoryConfig::was_absent`](crate::HistoryConfig::was_absent)
+    /// any more.
+    pub async fn wait_until_absence_settled(&self) {
+        let mut settled = self.shared_state.absence_settled_tx.subscribe();
+        let _ = settled.wait_for(|settled| *settled).await;
+    }
+
     /// Flushes pending writes and stops the driver. Requests that are still pending get no
     /// response.
     pub async fn close(&self) {

@@ -47,9 +47,13 @@ pub struct HistoryConfig {
     /// or a backup was restored. The caller must remember this across restarts until
     /// [`History::wait_for_startup_flush`](super::History::wait_for_startup_flush) returns.
     pub had_unclean_shutdown: bool,
-    /// Whether the events are kept after an unclean shutdown (rule *salvage*). Requires a node
-    /// without a cluster, whose store lacks at most its last writes.
+    /// Whether the events are kept after an unclean shutdown (rule *salvage*). Requires a store
+    /// that lacks at most its last writes.
     pub may_salvage_logs: bool,
+    /// Whether the node was down for so long that its disk may have been rolled back (rule *absence*).
+    /// The caller must remember this across restarts until
+    /// [`History::wait_until_absence_settled`](super::History::wait_until_absence_settled) returns.
+    pub was_absent: bool,
     /// Random seed, so that epoch ids and backoff delays differ between nodes.
     pub rng_seed: u64,
     /// Maps rooms to slots. Must be identical on all nodes and never change. See

@@ -172,6 +172,7 @@ struct SharedHistoryState {
     /// Unlimited until it is set, so that no loaded record is evicted before that.
     record_allowance_bytes: AtomicU64,
     startup_flushed_tx: watch::Sender<bool>,
+    absence_settled_tx: watch::Sender<bool>,
     /// This node's id, which changes on an identity reset.
     node_id: AtomicU64,
     /// Publishes whether this node has become a voter, or has no prospect of becoming one soon.
@@ -221,6 +222,7 @@ impl History {
             memory_limit_bytes: AtomicU64::new(config.log_limits.max_memory_bytes),
             record_allowance_bytes: AtomicU64::new(u64::MAX),
             startup_flushed_tx: watch::Sender::new(false),
+            absence_settled_tx: watch::Sender::new(!config.was_absent),
             node_id: AtomicU64::new(config.node_id.0),
             became_voter_tx: watch::Sender::new(false),
             is_store_degraded: AtomicBool::new(false),

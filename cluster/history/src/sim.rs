@@ -17,7 +17,7 @@
 //! Most worlds found their cluster before their faults begin. Those in `elastic` do so under faults,
 //! and change their nodes often. Those in `operator` also begin standalone, have damaged journals,
 //! slow and hung disks and long outages, and must make progress while a minority stays down. Some of
-//! them have machines with the data of several clusters.
+//! them have machines with the data of several clusters, or disks that are rolled back.
 //!
 //! Swarm runs draw their fault rates from the seed, `scenarios` are scripted step by step, and
 //! `exhaustive` explores all interleavings of small worlds. `congestion` has ordered links of limited

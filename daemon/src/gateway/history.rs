@@ -1,6 +1,6 @@
 //! Startup of recoverable rooms: loads their stored state and starts the history driver.
 
-use std::{collections::BTreeMap, os::unix::fs::MetadataExt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tidings_cluster::{Cluster, founding::Standing};
 use tidings_common::reloadable::Reloadable;
@@ -19,7 +19,11 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::cluster::QUORUM_POLL_INTERVAL;
+use super::{
+    absence,
+    cluster::QUORUM_POLL_INTERVAL,
+    metadata::{load_number, store_number},
+};
 
 /// The running history, and its stream of events.
 pub(super) struct RunningHistory {
@@ -48,17 +52,7 @@ pub(super) async fn start(
     let (cluster, start) = cluster.unzip();
     let previous_boot_number = load_number(store, PREVIOUS_BOOT_GENERATION_KEY).await?;
     store_number(store, PREVIOUS_BOOT_GENERATION_KEY, boot_number).await?;
-    // A copy of a store that was in use lacks its latest writes, just like a store after a power
-    // failure.
-    let inode = config.node.store_dir().metadata().map(|it| it.ino()).ok();
-    let last_inode = load_number(store, DIRECTORY_INODE_STORE_KEY).await?;
-    let is_copy = inode.zip(last_inode).is_some_and(|(now, last)| now != last);
-    let had_unclean_shutdown = had_unclean_shutdown || (is_copy && !report.was_closed_cleanly);
-    // A copy must be recognized again if the node crashes before it has recorded the loss.
-    let deferred_inode = inode.filter(|_| is_copy && had_unclean_shutdown);
-    if let (Some(inode), None) = (inode, deferred_inode) {
-        store_number(store, DIRECTORY_INODE_STORE_KEY, inode).await?;
-    }
+    let was_absent = absence::detect(config, store, report).await?;
     let disk = HistoryStoreAdapter::new(store.clone(), had_unclean_shutdown);
     let settings = HistoryConfig {
         node_id,
@@ -79,17 +73,13 @@ pub(super) async fn start(
         membership: cluster_membership,
         start: start.unwrap_or(StartMode::Standalone { has_lost_history }),
         had_unclean_shutdown,
-        may_salvage_logs: cluster.is_none() && !report.was_damaged,
+        may_salvage_logs: !report.was_damaged,
+        was_absent,
         rng_seed: super::random_u64(),
         room_to_slot: default_room_to_slot_fn(),
     };
     let (history, event_rx) = History::start(settings, disk.clone(), cluster);
-    tokio::spawn(clear_unclean_shutdown_flag(
-        history.clone(),
-        disk,
-        store.clone(),
-        deferred_inode,
-    ));
+    tokio::spawn(clear_unclean_shutdown_flag(history.clone(), disk));
     let id = format!("{:016x}", node_id.0);
     tracing::info!(
         node = node_id.0,
@@ -138,31 +128,11 @@ const VOTER_PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Store key that holds the generation number of the node's previous start.
 const PREVIOUS_BOOT_GENERATION_KEY: &str = "history_boot";
-const DIRECTORY_INODE_STORE_KEY: &str = "history_inode";
-
-async fn load_number(store: &Store, key: &'static str) -> Result<Option<u64>, StoreError> {
-    let row = store.get_metadata(key).await?;
-    Ok(row.and_then(|bytes| Some(u64::from_be_bytes(bytes.try_into().ok()?))))
-}
-
-async fn store_number(store: &Store, key: &'static str, value: u64) -> Result<(), StoreError> {
-    store.put_metadata(key, value.to_be_bytes().to_vec()).await
-}
 
 /// Clears the store's unclean-shutdown flag once the history has recorded which events may be
 /// missing.
-async fn clear_unclean_shutdown_flag(
-    history: History,
-    disk: Arc<HistoryStoreAdapter>,
-    store: Store,
-    inode_of_copy: Option<u64>,
-) {
+async fn clear_unclean_shutdown_flag(history: History, disk: Arc<HistoryStoreAdapter>) {
     history.wait_for_startup_flush().await;
-    if let Some(inode) = inode_of_copy
-        && let Err(error) = store_number(&store, DIRECTORY_INODE_STORE_KEY, inode).await
-    {
-        tracing::warn!(%error, "failed to record the store's new location");
-    }
     disk.on_unclean_shutdown_recorded();
 }
 

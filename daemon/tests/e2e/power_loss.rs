@@ -1,9 +1,12 @@
-//! Tests of a single node's history after a power failure (rule *salvage*).
+//! Tests of a single node's history after a power failure (rule *salvage*), and on a copied disk.
 
 use std::{fs, path::PathBuf, process::Command};
 
 use serde_json::{Value, json};
-use tidings_harness::{NodeBuilder, RunningNode};
+use tidings_harness::{
+    NodeBuilder, RunningNode,
+    cluster::{cluster_node_builder, generate_cluster_key},
+};
 
 const CHANNELS: &str = "
 [channels.chat]
@@ -173,68 +176,57 @@ async fn only_reads_across_the_cut_are_incomplete() {
 }
 
 #[tokio::test]
-async fn restored_copy_reports_the_later_events_as_missing() {
-    let overwrite = "rm -r data/store/history data/store/sled && cp -a copy/store data";
-    for (is_running, restore) in [
-        (false, "rm -r data && cp -r copy data"),
-        (false, "mv data replaced && mv copy data"),
-        (false, overwrite),
-        (true, overwrite),
-    ] {
-        let mut node = start_node().await;
-        let session = node.create_session("ann").await;
-        let mut client = node.connect_client(&session).await;
-        client.subscribe("chat", json!({"id": "x"})).await;
-        say(&node, "x", "old").await;
-        client.expect_event("note").await;
-        let token = client.drop_connection();
-        let copy = "mkdir copy && cp -a data/store copy";
-        if is_running {
-            // The copy would fail if a file vanished meanwhile.
-            node.suspend();
-            run_shell(&node, copy);
-            node.resume();
-        } else {
-            run_while_stopped(&mut node, copy).await;
-        }
-        say(&node, "x", "lost").await;
-        assert_eq!(read(&node, "x", "").await, json!([["old", "lost"], true]));
-        run_while_stopped(&mut node, restore).await;
-        say(&node, "x", "new").await;
+async fn client_recovers_at_a_moved_disk_but_not_from_an_event_that_a_copy_lacks() {
+    let mut node = start_node().await;
+    let session = node.create_session("ann").await;
+    let mut client = node.connect_client(&session).await;
+    client.subscribe("chat", json!({"id": "x"})).await;
+    say(&node, "x", "old").await;
+    client.expect_event("note").await;
+    let token = client.drop_connection();
+    run_while_stopped(&mut node, "mv data original && cp -r original data").await;
+    say(&node, "x", "lost").await;
+    let mut client = node.reconnect_client(&session, &token).await;
+    assert!(client.is_recovered());
+    assert_eq!(client.expect_event("note").await.args[0], "lost");
+    assert_eq!(read(&node, "x", "").await, json!([["old", "lost"], true]));
 
-        assert!(!node.reconnect_client(&session, &token).await.is_recovered());
-        assert_eq!(read(&node, "x", "").await, json!([["old", "new"], false]));
+    let token = client.drop_connection();
+    run_while_stopped(&mut node, "rm -r data && mv original data").await;
+    say(&node, "x", "new").await;
+    assert!(!node.reconnect_client(&session, &token).await.is_recovered());
+}
+
+#[tokio::test]
+async fn seal_of_the_previous_version_tells_when_it_stopped() {
+    for (is_clean_stop, is_complete) in [(false, true), (true, false)] {
+        let mut node = start_node().await;
+        say(&node, "x", "old").await;
+        match is_clean_stop {
+            true => assert!(node.terminate_and_wait().await.success()),
+            false => node.force_kill(),
+        }
+        let seal = node.data_dir().join("store/seal");
+        fs::write(&seal, "1700000000000000000\n/var/lib/tidings/store").expect("the seal");
+        node.start_again().await;
+        say(&node, "x", "new").await;
+        let history = read(&node, "x", "").await;
+        assert_eq!(history, json!([["old", "new"], is_complete]));
+        assert!(!seal.exists());
     }
 }
 
 #[tokio::test]
-async fn copy_at_another_path_is_trusted_only_until_its_original_runs() {
-    for has_original_run in [false, true] {
-        let mut node = start_node().await;
-        let session = node.create_session("ann").await;
-        let mut client = node.connect_client(&session).await;
-        client.subscribe("chat", json!({"id": "x"})).await;
-        say(&node, "x", "old").await;
-        client.expect_event("note").await;
-        let token = client.drop_connection();
-        assert!(node.terminate_and_wait().await.success());
-        run_shell(&node, "cp -a data copy");
-        if has_original_run {
-            node.start_again().await;
-            say(&node, "x", "lost").await;
-            assert!(node.terminate_and_wait().await.success());
-        }
-        let copy = node.data_dir().with_file_name("copy");
-        node.set_config_value("node.data_dir", copy.to_str());
-        node.start_again().await;
-        say(&node, "x", "new").await;
-
-        let is_complete = !has_original_run;
-        let client = node.reconnect_client(&session, &token).await;
-        assert_eq!(client.is_recovered(), is_complete);
-        let history = read(&node, "x", "").await;
-        assert_eq!(history, json!([["old", "new"], is_complete]));
-    }
+async fn only_voter_of_a_cluster_keeps_its_events() {
+    let node = cluster_node_builder("a", &generate_cluster_key());
+    let node = node.with_setting("cluster.size", 1).toml_tables(CHANNELS);
+    let mut node = node.start().await;
+    say(&node, "x", "old").await;
+    let synced = SyncPoint::now(&node);
+    say(&node, "x", "lost").await;
+    synced.cut_power(&mut node).await;
+    say(&node, "x", "new").await;
+    assert_eq!(read(&node, "x", "").await, json!([["old", "new"], false]));
 }
 
 #[tokio::test]

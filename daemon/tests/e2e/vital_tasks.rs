@@ -12,7 +12,7 @@ const TASKS: &str = "Admin UI,Admin UI commands,MongoDB pings,MongoDB sessions,R
     acceptor stop,admin socket,change stream,cluster,deletion sweeps,discovery,gossip,gossip sync,\
     handler emits,health,history,history delivery,hooks,housekeeping,key sets,known peers,last values,\
     link monitor,memory budget,origin,path selection,peer listener,presence,private listener,\
-    pub/sub listener,rate limit sync,record retries,reloads,removed users,server directory,\
+    pub/sub listener,rate limit sync,record retries,reloads,removed users,run time,server directory,\
     server failover,shard,shard jobs,watchdog";
 
 /// The tasks that a node has for each peer.

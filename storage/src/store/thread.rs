@@ -331,7 +331,7 @@ fn sync_on_close(files: &StorePaths, clean: bool) -> std::io::Result<()> {
     wait_for_sled_unlock(&files.sled_log_file())?;
     std::fs::File::open(files.sled_log_file())?.sync_all()?;
     match clean {
-        true => crate::open::seal::renew(files).and_then(|()| LastRunState::write(files, true)),
+        true => LastRunState::write(files, true),
         false => sync_parent_dir(&files.last_run_state_file()),
     }
 }

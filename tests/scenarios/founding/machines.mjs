@@ -36,10 +36,8 @@ export function launch(...machines) {
 export const stopAll = (machines, signal) => Promise.all(machines.map((node) => node.stop(signal)));
 export const erase = (node) => rmSync(join(node.home, "data"), { recursive: true });
 
-/** Imitates a disk image, which a node cannot recognize. The store's seal would reveal that the files were copied. */
 export function clone(from, to) {
   cpSync(join(from.home, "data/store"), join(to.home, "data/store"), { recursive: true });
-  rmSync(join(to.home, "data/store/seal"), { force: true });
 }
 
 export async function runOk(node, args, input) {

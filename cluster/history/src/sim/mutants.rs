@@ -152,6 +152,9 @@ mutation_tests! {
     World::run_aged => {
         unproven_events_are_copied: CopyUnprovenEvents "20",
     }
+    World::run_absences => {
+        rolled_back_logs_are_marked: DistrustLogsAfterAbsence "rollback: 11",
+    }
     World::run_outages => {
         failover_awaits_slow_disks: AwaitSlowDisks "slow failover: 15",
         roster_changes_on_slow_disks: ExtendProposalTimeout "slow replacement: 14",

@@ -31,3 +31,12 @@ fn invariants_hold_through_outages_and_slow_disks() {
         |_, _| (),
     );
 }
+
+#[test]
+fn invariants_hold_through_absences_and_rollbacks() {
+    run_seeds_in_parallel(
+        seed_range(40),
+        |seed| World::run_absences(seed, EnabledRules::default()),
+        |_, _| (),
+    );
+}

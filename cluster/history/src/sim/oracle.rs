@@ -81,6 +81,15 @@ impl Oracle {
         }
     }
 
+    /// Forgets the epochs and commits since `snapshot`. Their entries stay known, on no branch.
+    pub(super) fn roll_back(&mut self, snapshot: Self) {
+        *self = Self {
+            entries: std::mem::take(&mut self.entries),
+            positions_by_emit_id: std::mem::take(&mut self.positions_by_emit_id),
+            ..snapshot
+        };
+    }
+
     pub(super) fn node_that_opened_epoch(&self, epoch: EpochId) -> Option<NodeId> {
         self.opening_node_by_epoch.get(&epoch).copied()
     }

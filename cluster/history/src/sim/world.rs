@@ -1,5 +1,6 @@
 //! The simulated cluster: its nodes, the network between them, and the event queue.
 
+mod absences;
 mod age;
 mod check;
 mod clients;

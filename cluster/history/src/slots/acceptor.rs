@@ -68,7 +68,7 @@ impl SlotReplica {
             epoch_chain: self.log.epoch_chain.clone(),
             end_seq: self.log.end_seq,
             complete_above_seq: self.log.complete_above_seq,
-            reserved: false,
+            may_be_rolled_back: self.may_be_rolled_back(),
             quorum_basis: match roster.is_agreed() {
                 true => QuorumBasis::Agreed(roster),
                 false => QuorumBasis::Provisional(context.cluster_size()),

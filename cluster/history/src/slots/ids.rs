@@ -34,7 +34,7 @@ impl EpochId {
     }
 
     /// Returns the id of the empty epoch that stands for the entries which a log lacks after its
-    /// part of this one (rules *salvage* and *stale*). No node opens it.
+    /// part of this one (rules *salvage*, *stale* and *absence*). No node opens it.
     ///
     /// The marker's distance from this id is the time of the loss in Unix seconds.
     pub(super) fn loss_marker(self, lost_at_ms: u64) -> Option<Self> {

@@ -34,8 +34,8 @@ pub(crate) struct SealedLogReport {
     pub end_seq: u64,
     /// Sequence number above which the node's log is complete.
     pub complete_above_seq: u64,
-    /// Always false. It only keeps its place in the encoding.
-    pub reserved: bool,
+    /// Whether the log is flagged by rule *absence*.
+    pub may_be_rolled_back: bool,
     /// Roster under which the node gave its promise.
     pub quorum_basis: QuorumBasis,
 }

@@ -66,8 +66,8 @@ pub(super) struct EpochOpenAttempt {
     /// Highest sequence number of the base log.
     base_log_end_seq: u64,
     resets_history: bool,
-    /// Whether the base log needs a loss marker (rule *stale*).
-    is_base_log_stale: bool,
+    /// Whether the base log needs a loss marker (rules *stale* and *absence*).
+    needs_loss_marker: bool,
     /// Whether the assignment may be stored, as decided together with the base log.
     may_store_assignment: bool,
     /// Whether the opener has flushed the base log.
@@ -332,17 +332,23 @@ impl SlotReplica {
             base::is_safe_to_store_assignment(&opening.log_reports_by_node, context);
         let had_owner = has_quorum_committed_claim(&self.peer_ownership_claims);
         let choice = base::choose_base_log(&opening.log_reports_by_node, had_owner, context);
-        opening.is_base_log_stale = matches!(choice, BaseLogChoice::StaleLogOfNode(..));
+        opening.resets_history = matches!(choice, BaseLogChoice::StaleLogOfNode(..));
+        opening.needs_loss_marker =
+            opening.resets_history || matches!(choice, BaseLogChoice::UnvouchedLogOfNode(..));
         match choice {
-            BaseLogChoice::Empty { is_reset: true, .. } | BaseLogChoice::StaleLogOfNode(..)
+            BaseLogChoice::Empty { is_reset: true, .. }
+            | BaseLogChoice::StaleLogOfNode(..)
+            | BaseLogChoice::UnvouchedLogOfNode(..)
                 if !opening.may_store_assignment && context.defers_resets() =>
             {
                 self.abort_open_attempt(context)
             }
-            BaseLogChoice::LogOfNode(base, end) | BaseLogChoice::StaleLogOfNode(base, end) => {
+            BaseLogChoice::LogOfNode(base, end)
+            | BaseLogChoice::StaleLogOfNode(base, end)
+            | BaseLogChoice::UnvouchedLogOfNode(base, end) => {
                 opening.base_log_end_seq = end;
                 if base == context.node_id {
-                    opening.resets_history = self.log.epoch_chain.ends_with_loss();
+                    opening.resets_history |= self.log.epoch_chain.ends_with_loss();
                     self.start_epoch_on_base_log(Vec::new(), context);
                 } else {
                     let fetch = LogFetch::start(self.slot, opening.epoch, base, &self.log, context);
@@ -427,9 +433,9 @@ impl SlotReplica {
         let ReplicaRole::OpeningEpoch(opening) = &mut self.role else {
             return;
         };
-        if opening.is_base_log_stale {
+        if opening.needs_loss_marker {
             self.log.mark_loss(context.now.wall_clock_ms, &mut writes);
-            (opening.base_log_end_seq, opening.resets_history) = (self.log.end_seq, true);
+            opening.base_log_end_seq = self.log.end_seq;
         }
         let (epoch, end) = (opening.epoch, opening.base_log_end_seq);
         self.log.epoch_chain.push_epoch(epoch, end + 1);

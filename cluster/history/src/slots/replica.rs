@@ -42,6 +42,8 @@ pub(super) struct SlotReplica {
     /// Latest epoch assignment that this node has stored.
     pub(super) replica_assignment: Option<ReplicaAssignment>,
     pub(super) log: SlotLog,
+    /// The log's last epoch at this node's start, if that followed an absence.
+    pub(super) epoch_before_absence: Option<EpochId>,
     pub(super) role: ReplicaRole,
     /// Highest epoch counter that this node has seen.
     pub(super) max_epoch_counter: u64,

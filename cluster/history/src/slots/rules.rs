@@ -61,6 +61,10 @@ pub(crate) enum Rule {
     TruncateDivergentEntries,
     /// Logs are discarded after a power failure or damage to the journal.
     DistrustLogsAfterPowerLoss,
+    /// A log that only absent nodes vouch for ends with a loss marker.
+    DistrustLogsAfterAbsence,
+    /// A log that has got such a marker does not vouch for another.
+    MarkedLogIsNoWitness,
     /// An owner also deduplicates emit ids from earlier epochs.
     DedupEmitsAcrossEpochs,
     /// Recovery records are transferred with the base log.

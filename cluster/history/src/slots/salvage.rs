@@ -1,4 +1,4 @@
-//! Rule *salvage*: keeps the events of a standalone node whose last writes may be missing.
+//! Rule *salvage*: keeps the events of a single voter whose last writes may be missing.
 //!
 //! No event is moved or rewritten, so ids, times, watermarks and tombstones keep their meaning. One
 //! atomic write per slot ends its chain with a loss marker, which is a gap in all of its rooms.

@@ -1,6 +1,7 @@
 //! Unit tests of the core. Those in this file use a single node, which runs the same code and sends
 //! nothing.
 
+mod absence;
 mod age;
 mod bench;
 mod chunking;

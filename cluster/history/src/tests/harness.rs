@@ -341,6 +341,7 @@ impl Host {
             membership,
             had_unclean_shutdown: std::mem::take(&mut self.had_unclean_shutdown),
             may_salvage_logs: self.may_salvage_logs,
+            was_absent: false,
             rng_seed: self.id.0.wrapping_mul(1000).wrapping_add(self.boot_number),
             room_to_slot: default_room_to_slot_fn(),
         };

@@ -169,7 +169,7 @@ fn assert_store_contains(root: &Path, all: &AllRows) {
     parts.sort();
     assert_eq!(
         parts,
-        ["history", "history.extent", "lock", "seal", "sled", "state"]
+        ["history", "history.extent", "lock", "sled", "state"]
     );
 }
 

@@ -42,6 +42,9 @@ impl World {
             let mut following = Vec::new();
             for host in hosts.clone() {
                 let process = host.process.as_ref().ok_or("a host is down")?;
+                if !process.slot_protocol.is_absence_settled() {
+                    return Err(format!("25: the absence of {:?} is not settled", host.id));
+                }
                 let peek = process.slot_protocol.replica_snapshot(slot);
                 if let Some((epoch, quorum_committed, _)) = peek.owned_epoch {
                     owners += 1;

@@ -47,6 +47,8 @@ pub(super) struct Host {
     pub(super) clock_offset_ms: u64,
     /// Whether the machine has lost power since its last start.
     pub(super) had_unclean_shutdown: bool,
+    /// Whether the next start finds that the host was down for long.
+    pub(super) was_absent: bool,
     /// Whether fsyncs wait until the disk recovers.
     pub(super) is_disk_hung: bool,
     pub(super) is_draining: bool,
@@ -146,6 +148,9 @@ impl World {
         let mut slot_protocol =
             SlotProtocol::new(it.id, boot_number, settings, stored, unclean, seed, rules);
         slot_protocol.load_membership(it.disk.membership.clone());
+        if std::mem::take(&mut it.was_absent) {
+            slot_protocol.flag_logs_after_absence();
+        }
         slot_protocol.start_as(mode, 0);
         if is_blank && self.lineages.is_some() && rules.is_enabled(Rule::BlankNodeTakesNewId) {
             // Rule *blank*: clones have the same id. Other worlds name their hosts by id.

@@ -69,7 +69,7 @@ impl World {
     }
 
     /// Brings the `missing` hosts back at random times, and checks invariant 19.
-    fn run_outage(&mut self, missing: &[usize]) -> CheckResult {
+    pub(super) fn run_outage(&mut self, missing: &[usize]) -> CheckResult {
         let resets_before = self.stats.history_resets;
         let mut times_ms = Vec::from_iter(missing.iter().map(|_| *self.rng.pick(&OUTAGES_MS)));
         times_ms.sort_unstable();

@@ -14,6 +14,8 @@ pub(super) enum BaseLogChoice {
     LogOfNode(NodeId, u64),
     /// The same for a log that ends before the assigned epoch, and needs a loss marker.
     StaleLogOfNode(NodeId, u64),
+    /// The same for a log that may have been rolled back. It needs a marker, but is no known loss.
+    UnvouchedLogOfNode(NodeId, u64),
     /// An empty log, because no log qualifies.
     Empty {
         /// Sequence numbers continue above this one.
@@ -105,8 +107,20 @@ fn lineage(
     }
 }
 
-/// Chooses the log from which a new epoch starts (rules *base*, *continue* and *stale*). Of the logs
-/// with the best lineage, the one with the latest epoch wins, then the longest.
+/// Returns whether a log of the given lineage shows that no entries were rolled back (rule *absence*).
+fn has_witness(of: Lineage, reports: &LogReportsByNode, context: &NodeContext) -> bool {
+    let assigned = latest_assignment(reports).map_or_else(EpochId::default, |it| it.epoch);
+    reports.values().any(|report| {
+        let is_marked = report.epoch_chain.resumes_after_loss(assigned)
+            && context.enabled_rules.is_enabled(Rule::MarkedLogIsNoWitness);
+        !report.may_be_rolled_back
+            && !is_marked
+            && lineage(&report.epoch_chain, reports, context) == Some(of)
+    })
+}
+
+/// Chooses the log from which a new epoch starts (rules *base*, *continue*, *stale* and *absence*). Of
+/// the logs with the best lineage, the one with the latest epoch wins, then the longest.
 ///
 /// `had_owner` says that the opener has seen a quorum-committed epoch of the slot. A node that joined
 /// after that epoch began does not have its assignment.
@@ -140,6 +154,9 @@ pub(super) fn choose_base_log(
         let is_marked = latest.is_some_and(|it| report.epoch_chain.resumes_after_loss(it.epoch));
         return match lineage {
             Lineage::Stale(_) if !is_marked => BaseLogChoice::StaleLogOfNode(node, report.end_seq),
+            _ if report.may_be_rolled_back && !has_witness(lineage, reports, context) => {
+                BaseLogChoice::UnvouchedLogOfNode(node, report.end_seq)
+            }
             _ => BaseLogChoice::LogOfNode(node, report.end_seq),
         };
     }

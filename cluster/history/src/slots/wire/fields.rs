@@ -313,7 +313,7 @@ fields! {
     Entry 38 { position, appended_at_ms, body }
     EventDiff 32 { after_seq, up_to_seq, exact_above_seq, missing, trimmed_seqs }
     EventInventory 24 { after_seq, up_to_seq, event_seqs, trim_watermarks }
-    SealedLogReport 30 { assignment, epoch_chain, end_seq, complete_above_seq, reserved, quorum_basis }
+    SealedLogReport 30 { assignment, epoch_chain, end_seq, complete_above_seq, may_be_rolled_back, quorum_basis }
     AgreedRoster 28 { id, cluster_created_at_ms, voters, epoch_counter_floor }
     RosterPaxosPromise 17 { accepted_proposal, voters, replica_assignments, highest_epoch_counter }
     HeldSlotsReport 20 { roster_id, cluster_size, held_slots }
