@@ -268,9 +268,12 @@ impl Notifier {
         let user = utf8_percent_encode(&worker.account_settings.gateway_user, NON_ALPHANUMERIC);
         let path = format!("users/{user}/{route}");
         let key = id.map(|id| idempotency_key(&worker.account_name, id));
-        self.send_gateway_request(Method::POST, &path, key.as_deref(), body)
-            .await
-            .map(drop)
+        let sent = self.send_gateway_request(Method::POST, &path, key.as_deref(), body);
+        match sent.await {
+            // The gateway has the event from before a restart, since which its order has changed.
+            Ok(_) | Err(GatewayError::ErrorStatus(StatusCode::CONFLICT, _)) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Sends the trader's status for the gateway's admin page, and returns the response.
@@ -310,7 +313,7 @@ impl Notifier {
     }
 }
 
-/// Returns an event's idempotency key. The gateway drops an event whose key it has seen for any
+/// Returns an event's idempotency key. The gateway refuses an event whose key it has seen for any
 /// user, so the key names the account. A key that the gateway would refuse is hashed.
 fn idempotency_key(account: &str, event_id: &str) -> String {
     let key = format!("{account}:{event_id}");

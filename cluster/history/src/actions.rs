@@ -232,6 +232,10 @@ impl Driver {
             ResponseSender::Read(tx) => return drop(tx.send((pending.slot, response))),
             ResponseSender::SlotResponse(tx) => return drop(tx.send(response)),
         };
+        if response == SlotResponse::IdConflict {
+            let _ = tx.send(Err(HistoryError::IdConflict));
+            return;
+        }
         let receipt = to_receipt(pending.slot, &response);
         match &receipt {
             Some(it) if it.quorum_committed => metrics.emits_with_quorum += 1,

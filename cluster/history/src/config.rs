@@ -37,6 +37,9 @@ pub struct HistoryConfig {
     pub log_limits: LogLimits,
     /// Retention limits for each room.
     pub room_limits: RoomLimitsFn,
+    /// Returns whether two payloads hold the same event. It must ignore whatever can differ between
+    /// nodes that accept the same emit.
+    pub is_same_event: fn(&[u8], &[u8]) -> bool,
     /// Stored state of each slot.
     pub stored_slots: Vec<StoredSlot>,
     /// Stored cluster membership.

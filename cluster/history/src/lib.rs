@@ -153,6 +153,9 @@ pub enum HistoryError {
     /// The event or its room's name exceeds the size limit. Nothing was changed.
     #[error("the event or its room name is too large")]
     EventTooLarge,
+    /// The room has another event with this id. Nothing was changed.
+    #[error("the room has another event with this id")]
+    IdConflict,
     /// This node is shutting down. The outcome is unknown.
     #[error("the node is shutting down")]
     ShuttingDown,

@@ -79,6 +79,9 @@ pub enum EmitError {
     /// The event is too large for the log.
     #[error("{0}")]
     EventTooLarge(String),
+    /// The emit's id belongs to another event. Rooms that did not know the id may have received this one.
+    #[error("another emit has used this `id` in the last 120 s; give each event its own")]
+    IdConflict,
     /// The commit to the log failed. Other rooms of the same emit may have received the event.
     #[error("failed to commit the event to the history: {0}")]
     CommitFailed(String),

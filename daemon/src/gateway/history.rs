@@ -69,6 +69,7 @@ pub(super) async fn start(
             max_memory_bytes: config.recovery.effective_memory() as u64,
         },
         room_limits: build_room_limits_lookup(config, channels),
+        is_same_event: tidings_dataplane::recovery::event::is_same_event,
         stored_slots: slots,
         membership: cluster_membership,
         start: start.unwrap_or(StartMode::Standalone { has_lost_history }),

@@ -234,7 +234,8 @@ impl StreamContext {
                 let mut sender = OrderedSender::new(self.local_node.clone());
                 let emit = async { sender.emit(request.clone()).await?.wait_for_commit().await };
                 match emit.await {
-                    Ok(_) => {
+                    // Another node has emitted the change, and may have seen a later document.
+                    Ok(_) | Err(EmitError::IdConflict) => {
                         self.metrics.emitted_changes.fetch_add(1, Relaxed);
                         return;
                     }

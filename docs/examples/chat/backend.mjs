@@ -26,11 +26,14 @@ export function start({ hooks, tidingsApi }) {
     const key = `${user}:${id}`;
     if (!accepted.has(key)) {
       try {
-        // With this id, the node ignores a repeat of an emit whose response was lost.
+        // With this id, the node does not send the message twice if a response was lost.
         await tidingsApi.emit({ id: key, room: "chat:tea", event: "message", data: { author, text, sentAt: Date.now() } });
       } catch (error) {
-        console.error(`failed to emit a message: ${error.message}`);
-        return refuse(error.code === "invalid_params" ? error.code : "unavailable", "The message was not sent.");
+        // A conflict means that an earlier attempt has sent the message, with another `sentAt`.
+        if (error.code !== "conflict") {
+          console.error(`failed to emit a message: ${error.message}`);
+          return refuse(error.code === "invalid_params" ? error.code : "unavailable", "The message was not sent.");
+        }
       }
       accepted.add(key);
       if (accepted.size > MAX_REMEMBERED_IDS) accepted.delete(accepted.values().next().value);

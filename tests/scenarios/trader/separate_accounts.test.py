@@ -150,9 +150,21 @@ def webhooks_and_events_are_per_account(service):
     assert not any(b"hidden-token" in path.read_bytes() for path in files if path.is_file())
 
 
+def event_that_the_gateway_knows_counts_as_delivered(service):
+    service.responses["/trades/executed"] = (409, {"error": {"code": "conflict"}})
+    service.add("ann")
+    service.wait_until_connected("ann")
+    for count, order_id in enumerate(("first", "second"), 1):
+        place(service, "ann", order_id, order=MARKET)
+        until(lambda count=count: len(service.bodies("/trades/executed")) >= count)
+    sent = [json.loads(body)["orderId"] for body in service.bodies("/trades/executed")]
+    assert sent == ["first", "second"]
+
+
 run_tests(
     id_is_reserved_while_its_request_waits,
     id_in_two_accounts_needs_the_account,
     schwab_login_is_shared,
     webhooks_and_events_are_per_account,
+    event_that_the_gateway_knows_counts_as_delivered,
 )

@@ -103,6 +103,7 @@ fn start_node(
             max_memory_bytes: u64::MAX,
         },
         room_limits: RoomLimitsFn::default(),
+        is_same_event: <[u8]>::eq,
         max_chunk_entries: 100,
         max_chunk_bytes: 10_000,
     };

@@ -271,6 +271,7 @@ impl World {
                     ..RoomLimits::UNLIMITED
                 },
             }),
+            is_same_event: <[u8]>::eq,
             max_chunk_entries: if tight || is_aged { 3 } else { 20 },
             max_chunk_bytes: if tight { 400 } else { 4000 },
         }

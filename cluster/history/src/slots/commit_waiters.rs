@@ -11,6 +11,8 @@ const MAX_IDLE_CAPACITY: usize = 8;
 #[derive(Clone, Debug)]
 pub(super) enum ResponseAfterCommit {
     Committed,
+    /// The entry has the emit's id, but another event.
+    IdConflict,
     /// The record was taken over. Also names the previous owner to evict, if any.
     RecoveryRecordTakenOver(
         Box<(

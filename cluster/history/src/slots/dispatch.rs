@@ -161,6 +161,9 @@ impl SlotProtocol {
                 request_id,
                 response,
             } => self.on_response(slot, request_id, response),
+            SlotMessage::EmitIdConflict { request_id } => {
+                self.handle_response(request_id, SlotResponse::IdConflict)
+            }
             SlotMessage::FeedOpen {
                 epoch,
                 stream_id,

@@ -117,6 +117,11 @@ impl SlotLog {
         Some(row.to_stub(seq))
     }
 
+    /// Returns the payload of the event with this sequence number, unless it is trimmed.
+    pub(super) fn payload_of_event(&self, seq: u64) -> Option<&[u8]> {
+        self.entries.get(seq)?.event()?.payload
+    }
+
     /// Returns whether a position is on this branch, given that the log is readable up to `end`.
     /// Entries name their epochs, so they vouch for those that the chain has dropped.
     pub(super) fn contains_position(&self, position: Position, end: u64) -> bool {

@@ -233,6 +233,9 @@ pub(crate) enum SlotMessage {
         request_id: u64,
         response: SlotResponse,
     },
+    /// Says that an emit's id belongs to another event. The emit's `Response` follows, for nodes of
+    /// version 0.5, which skip this message.
+    EmitIdConflict { request_id: u64 },
     /// Opens a feed of these rooms.
     FeedOpen {
         /// Epoch of the addressed owner, so that a later epoch ignores a delayed request.
@@ -480,6 +483,9 @@ pub(crate) enum SlotResponse {
     DeletionPlanned { deletion: super::Deletion },
     /// The entries of a `LimitedRead` need a limit of `bytes`.
     ReadTooLarge { bytes: u32 },
+    /// The emit's id belongs to another event, which is committed. It is sent as
+    /// [`SlotMessage::EmitIdConflict`].
+    IdConflict,
 }
 
 impl SlotResponse {

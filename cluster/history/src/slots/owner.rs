@@ -9,7 +9,7 @@ use super::commit_waiters::{CommitWaiter, CommitWaiters, Requester, ResponseAfte
 use super::context::{NodeContext, WriteContinuation};
 use super::early_notify::SentNotifications;
 use super::entry::other_form_of_emit_id;
-use super::entry::{MAX_EVENT_BYTES, MAX_ROOM_KEY_BYTES};
+use super::entry::{MAX_EVENT_BYTES, MAX_ROOM_KEY_BYTES, RETRIED_ID_PREFIX};
 use super::feed::OutboundFeeds;
 
 use super::replica::{ReplicaRole, SlotReplica};
@@ -293,6 +293,11 @@ impl SlotReplica {
                 .queued_actions
                 .push(Action::EmitDeduplicated { room, emit_id });
         }
+        // A sender that cannot retry cannot act on a conflict either.
+        let is_conflict = known
+            .filter(|_| !emit_id.starts_with(RETRIED_ID_PREFIX.as_bytes()))
+            .and_then(|seq| self.log.payload_of_event(seq))
+            .is_some_and(|first| !(context.settings.is_same_event)(first, &payload));
         let seq = known.unwrap_or_else(|| {
             let payload = Some(payload);
             self.append_entry(
@@ -304,7 +309,11 @@ impl SlotReplica {
                 context,
             )
         });
-        self.respond_on_commit(seq, requester, ResponseAfterCommit::Committed, context);
+        let response = match is_conflict {
+            true => ResponseAfterCommit::IdConflict,
+            false => ResponseAfterCommit::Committed,
+        };
+        self.respond_on_commit(seq, requester, response, context);
     }
 
     /// Appends an entry and returns its sequence number. It is stored and replicated in one batch
@@ -445,8 +454,13 @@ impl SlotReplica {
             );
             let epoch = self.log.epoch_chain.epoch_for_seq(seq).unwrap_or(own);
             let position = Position { epoch, seq };
+            let request_id = requester.request_id;
+            if matches!(response, ResponseAfterCommit::IdConflict) {
+                let conflict = SlotMessage::EmitIdConflict { request_id };
+                context.send_message(requester.node, self.slot, conflict);
+            }
             let (response, evict) = match response {
-                ResponseAfterCommit::Committed => {
+                ResponseAfterCommit::Committed | ResponseAfterCommit::IdConflict => {
                     let done = SlotResponse::Committed {
                         position,
                         replica_count,
@@ -472,7 +486,6 @@ impl SlotReplica {
                 ResponseAfterCommit::RecoveryRecordLost => (SlotResponse::RecoveryRecordLost, None),
                 ResponseAfterCommit::HistoryUnavailable => (SlotResponse::InvalidRequest, None),
             };
-            let request_id = requester.request_id;
             let message = SlotMessage::Response {
                 request_id,
                 response,

@@ -212,5 +212,7 @@ fn is_counted(message: &SlotMessage) -> bool {
             | SlotMessage::Pong { .. }
             | SlotMessage::OwnerHeartbeat { .. }
             | SlotMessage::FeedHeartbeat { .. }
+            // A node that skips it would take it for lost.
+            | SlotMessage::EmitIdConflict { .. }
     )
 }

@@ -8,6 +8,7 @@ mod chunking;
 pub(crate) mod cluster;
 mod deletion;
 mod early_notify;
+mod emit_ids;
 mod epochs;
 mod failover;
 mod growth;

@@ -64,6 +64,7 @@ kinds! {
         40 => BoundedBackfillRequest { epoch_chain, end_seq, after_seq, up_to_seq },
         41 => UnprovenEventsRequest { epoch_chain, inventory },
         42 => UnprovenEventsResponse { epoch, diff },
+        43 => EmitIdConflict { request_id },
     }
     SlotRequest {
         1 => Emit { room, emit_id, payload },
@@ -85,6 +86,7 @@ kinds! {
         7 => Unavailable {},
         8 => DeletionPlanned { deletion },
         9 => ReadTooLarge { bytes },
+        10 => IdConflict {},
     }
 }
 

@@ -337,6 +337,7 @@ impl Host {
                 max_memory_bytes: u64::MAX,
             },
             room_limits: RoomLimitsFn::default(),
+            is_same_event: <[u8]>::eq,
             stored_slots,
             membership,
             had_unclean_shutdown: std::mem::take(&mut self.had_unclean_shutdown),

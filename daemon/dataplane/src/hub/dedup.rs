@@ -4,11 +4,16 @@
 //! whose commit failed, and database changes, which two nodes may emit during a stream's failover.
 //! Recoverable rooms deduplicate by id in their own log.
 
-use std::{borrow::Cow, sync::Arc, time::Instant};
+use std::{
+    borrow::Cow,
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
+    time::Instant,
+};
 
 use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
 
-use crate::event::{IDEMPOTENCY_WINDOW, is_database_change_emit_id};
+use crate::event::{Event, IDEMPOTENCY_WINDOW, is_database_change_emit_id};
 
 /// Maximum number of keys remembered; the oldest are evicted first.
 const MAX_DEDUP_KEYS: usize = 100_000;
@@ -43,9 +48,17 @@ pub(crate) enum EmitOrigin {
     Peer,
 }
 
+/// What is known of a dedup key.
+#[derive(Debug, Default)]
+struct KnownEmit {
+    /// `None` until the emit is delivered.
+    origin: Option<EmitOrigin>,
+    event_hash: Option<u64>,
+}
+
 /// The dedup keys seen within `IDEMPOTENCY_WINDOW`.
 #[derive(Debug)]
-pub(crate) struct EmitDeduplicator(SharedExpiringMap<Arc<str>, EmitOrigin>);
+pub(crate) struct EmitDeduplicator(SharedExpiringMap<Arc<str>, KnownEmit>);
 
 impl Default for EmitDeduplicator {
     fn default() -> Self {
@@ -65,16 +78,39 @@ impl EmitDeduplicator {
         origin: EmitOrigin,
         now: Instant,
     ) -> Option<EmitOrigin> {
-        let mut seen = self.0.lock();
-        if let Some(first) = seen.get_mut(key, now) {
-            let before = *first;
-            if origin == EmitOrigin::Local {
-                *first = origin;
+        self.update(key, now, |known| {
+            let before = known.origin;
+            if before.is_none() || origin == EmitOrigin::Local {
+                known.origin = Some(origin);
             }
-            return Some(before);
+            before
+        })
+    }
+
+    /// Records a key's event. Returns `false` if the key has another. Two nodes may render one database
+    /// change differently, so those are not compared.
+    pub(crate) fn bind_to_event(&self, key: &str, event: &Event, now: Instant) -> bool {
+        if is_database_change_emit_id(key) {
+            return true;
         }
-        seen.insert(key.into(), origin, key.len(), now);
-        None
+        let mut hasher = DefaultHasher::new();
+        event.name.hash(&mut hasher);
+        event.args.iter().for_each(|it| it.get().hash(&mut hasher));
+        let hash = hasher.finish();
+        self.update(key, now, |known| {
+            *known.event_hash.get_or_insert(hash) == hash
+        })
+    }
+
+    fn update<T>(&self, key: &str, now: Instant, change: impl FnOnce(&mut KnownEmit) -> T) -> T {
+        let mut seen = self.0.lock();
+        if let Some(known) = seen.get_mut(key, now) {
+            return change(known);
+        }
+        let mut known = KnownEmit::default();
+        let result = change(&mut known);
+        seen.insert(key.into(), known, key.len(), now);
+        result
     }
 }
 
@@ -112,6 +148,21 @@ mod tests {
         assert_eq!(
             dedup.check_and_record("a", EmitOrigin::Local, now),
             Some(EmitOrigin::Local)
+        );
+    }
+
+    #[test]
+    fn key_keeps_its_first_event_unless_it_is_of_a_database_change() {
+        let (dedup, now) = (EmitDeduplicator::default(), Instant::now());
+        let bind = |key, arg| dedup.bind_to_event(key, &Event::for_test("e", &[arg]), now);
+        assert_eq!(
+            ["1", "2", "1"].map(|it| bind("part:a", it)),
+            [true, false, true]
+        );
+        assert_eq!(["1", "2"].map(|it| bind("change:a", it)), [true, true]);
+        assert_eq!(
+            dedup.check_and_record("part:a", EmitOrigin::Local, now),
+            None
         );
     }
 

@@ -83,12 +83,22 @@ pub(crate) fn view_event(bytes: &Bytes) -> Result<EventView<'_>, EventDecodeErro
     read_entry(bytes, |_| ()).ok_or(EventDecodeError)
 }
 
-fn read_entry(bytes: &Bytes, mut on_name: impl FnMut(&str)) -> Option<EventView<'_>> {
-    let mut rest = &bytes[..];
+/// Returns whether two entries have the same name, arguments and attachments. Their exclusions and
+/// options may differ, because the accepting node adds to those by its own state and version.
+pub fn is_same_event(one: &[u8], other: &[u8]) -> bool {
+    read_exclusions(one, |_| ()) == read_exclusions(other, |_| ())
+}
+
+fn read_entry(bytes: &Bytes, on_name: impl FnMut(&str)) -> Option<EventView<'_>> {
+    EventView::read(bytes, bytes.len() - read_exclusions(bytes, on_name)?.len())
+}
+
+/// Returns the serialized event that follows the exclusions.
+fn read_exclusions(mut rest: &[u8], mut on_name: impl FnMut(&str)) -> Option<&[u8]> {
     for _ in 0..rest.try_get_u32().ok()? {
         on_name(str::from_utf8(rest.take_length_prefixed::<u32>()?).ok()?);
     }
-    EventView::read(bytes, bytes.len() - rest.len())
+    Some(rest)
 }
 
 #[cfg(test)]
@@ -128,6 +138,17 @@ mod tests {
         fn decode_never_panics(bytes in vec(any::<u8>(), 0..80)) {
             let _ = LoggedEvent::decode(&bytes.into());
         }
+    }
+
+    #[test]
+    fn entries_are_compared_by_their_events_alone() {
+        let entry = |except: &[&str], name, arg| {
+            LoggedEvent::encode(except.iter().copied(), &Event::for_test(name, &[arg]))
+        };
+        let first = entry(&[], "e", "1");
+        assert!(is_same_event(&first, &entry(&["a", "b"], "e", "1")));
+        assert!(!is_same_event(&first, &entry(&[], "f", "1")));
+        assert!(!is_same_event(&first, &entry(&[], "e", "2")));
     }
 
     #[test]

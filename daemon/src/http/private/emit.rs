@@ -110,9 +110,9 @@ pub(super) async fn handle_emit_batch(
                 }
             };
             stage = match response {
-                Some(response) => {
+                Some(result) => {
                     tail::report_duplicate(&command.request);
-                    EmitStage::Done(Ok(response))
+                    EmitStage::Done(result)
                 }
                 None => start_idempotent_emit(api, &mut sender, *command).await,
             };
@@ -221,7 +221,7 @@ async fn start_idempotent_emit(
     let guard = match claim_idempotency_key(api, &command) {
         None => None,
         Some(KeyClaimOutcome::Claimed(guard)) => Some(guard),
-        Some(KeyClaimOutcome::Cached(response)) => return EmitStage::Done(Ok(response)),
+        Some(KeyClaimOutcome::Cached(result)) => return EmitStage::Done(result),
         Some(KeyClaimOutcome::InFlight(first)) => {
             return EmitStage::AwaitingEmitWithSameKey(Box::new(command), first);
         }
@@ -255,12 +255,12 @@ async fn await_original_emit_or_send(
     // Use a new sender, since the caller's later emits have not waited for this one.
     let mut sender = api.node.new_sender();
     loop {
-        if let Some(response) = first.wait().await {
+        if let Some(result) = first.wait().await {
             tail::report_duplicate(&command.request);
-            return Ok(EmitResponse::Encoded(response));
+            return result.map(EmitResponse::Encoded);
         }
         match claim_idempotency_key(api, &command) {
-            Some(KeyClaimOutcome::Cached(response)) => return Ok(EmitResponse::Encoded(response)),
+            Some(KeyClaimOutcome::Cached(result)) => return result.map(EmitResponse::Encoded),
             Some(KeyClaimOutcome::InFlight(other)) => first = other,
             Some(KeyClaimOutcome::Claimed(guard)) => {
                 return await_and_cache_response(
@@ -282,7 +282,8 @@ async fn await_original_emit_or_send(
 
 fn claim_idempotency_key(api: &PrivateApi, command: &EmitCommand) -> Option<KeyClaimOutcome> {
     let id = command.request.idempotency_key.as_deref()?;
-    let outcome = api.idempotency_cache.claim_key(id, Instant::now());
+    let cache = &api.idempotency_cache;
+    let outcome = cache.claim_key(id, cache.fingerprint(&command.request), Instant::now());
     if matches!(outcome, KeyClaimOutcome::Cached(_)) {
         tail::report_duplicate(&command.request);
     }

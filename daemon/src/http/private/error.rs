@@ -226,6 +226,7 @@ impl From<EmitError> for ApiError {
             EmitError::CommitFailed(_) | EmitError::NodeJoiningCluster => {
                 Self::unavailable(error.to_string())
             }
+            EmitError::IdConflict => Self::conflict(error.to_string()),
             EmitError::Overloaded => Self::cluster_overloaded(),
             EmitError::NodeDraining => Self::node_draining(),
         }

@@ -20,6 +20,7 @@ pub(crate) fn test_slot_settings() -> SlotSettings {
             max_memory_bytes: u64::MAX,
         },
         room_limits: RoomLimitsFn::default(),
+        is_same_event: <[u8]>::eq,
         max_chunk_entries: 1000,
         max_chunk_bytes: 1 << 20,
     }

@@ -83,8 +83,17 @@ impl Hub {
         policy: &mut AppendPolicy,
     ) -> Option<CommitFuture> {
         let PlannedEmit { emit, plan, id, .. } = planned;
+        // A peer's emit has no appends, but its event must be known when its id returns here.
+        let is_conflict = planned.dedup_key.as_ref().is_some_and(|key| {
+            let (event, now) = (&emit.request.event, Instant::now().into_std());
+            !self.emit_deduplicator.bind_to_event(key, event, now)
+        });
         if !plan.is_logged() {
             return None;
+        }
+        if is_conflict && !policy.is_retried_by_node() {
+            // Its other parts are about to be dropped as a retry.
+            return Some(ready(Err(EmitError::IdConflict)).boxed().shared());
         }
         let (started_at, is_from_server) = (Instant::now(), emit.options.server_id.is_some());
 
@@ -147,6 +156,7 @@ fn add_receipt(info: CommitInfo, receipt: AppendReceipt, has_offset: bool) -> Co
 fn to_emit_error(error: HistoryError) -> EmitError {
     match error {
         HistoryError::ShuttingDown => EmitError::NodeDraining,
+        HistoryError::IdConflict => EmitError::IdConflict,
         HistoryError::EventTooLarge => {
             EmitError::EventTooLarge("the event is too large for a recoverable room".into())
         }
