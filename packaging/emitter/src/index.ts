@@ -52,18 +52,18 @@ export class Emitter extends Target {
     super((event, fields) => {
       const label: EventLabel = { event, rooms: [...((fields.rooms ?? []) as string[])] };
       if (fields.path) label.path = fields.path as string;
-      if (fields.invalid) return this.dropped({ ...label, reason: fields.invalid as string });
+      if (fields.invalid) return this.queue.reject(label, fields.invalid as string);
       let json: string;
       try {
         json = JSON.stringify({ ...fields, application: options.application, id: newId() });
       } catch (error) {
-        return this.dropped({ ...label, reason: `cannot encode the event as JSON: ${(error as Error).message}` });
+        return this.queue.reject(label, `cannot encode the event as JSON: ${(error as Error).message}`);
       }
       this.queue.push(label, json);
     });
     const key = readKey(options);
     const listener = {
-      dropped: (dropped: Dropped) => this.dropped(dropped),
+      dropped: (dropped: Dropped) => this.tell("dropped", dropped, describeDrop(dropped)),
       abandoned: (dropped: Dropped) => this.reportAtExit(dropped),
       trouble: (address: string, error: Error) => this.trouble(address, error),
       well: () => this.complaints.clear(),
@@ -85,16 +85,10 @@ export class Emitter extends Target {
 
   /**
    * Waits until each earlier event has arrived or was dropped, and all reports so far are out. Returns `false` on
-   * timeout. `true` does not mean that nothing was dropped.
+   * timeout, and after a drop. A drop counts until a flush has waited for that event and another one is emitted.
    */
   async flush(timeout?: number): Promise<boolean> {
-    const isFlushed = await new Promise<boolean>((resolve) => {
-      const timer = timeout === undefined ? undefined : setTimeout(() => resolve(false), timeout);
-      void this.queue.flush().then(() => {
-        clearTimeout(timer);
-        resolve(true);
-      });
-    });
+    const isFlushed = await this.queue.flush(timeout);
     await this.reported;
     return isFlushed;
   }
@@ -131,13 +125,9 @@ export class Emitter extends Target {
     try {
       this.take(event, { path: `/api/v1/${names.map((name) => encodeURIComponent(name ?? "")).join("/")}`, data, invalid });
     } catch {
-      this.dropped({ event, rooms: [], reason: `${names.join("/")} contains a lone surrogate` });
+      this.queue.reject({ event, rooms: [] }, `${names.join("/")} contains a lone surrogate`);
     }
     return true;
-  }
-
-  private dropped(dropped: Dropped): void {
-    this.tell("dropped", dropped, describeDrop(dropped));
   }
 
   private reportAtExit(dropped: Dropped): void {

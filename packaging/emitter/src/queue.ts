@@ -55,7 +55,13 @@ export interface Listener {
  */
 export class Queue {
   private waiting: Waiting[] = [];
+  /** The number of the latest event, whether it was queued or not. */
   private count = 0;
+  private lastDropped = 0;
+  /** The latest event that a flush has waited for, and so has reported on. */
+  private lastFlushed = 0;
+  /** The value of `lastFlushed` at the latest event. A flush ignores the drops up to this number. */
+  private lastIgnored = 0;
   private running = false;
   private most = MOST.emits;
   private flushes: { upTo: number; done: () => void }[] = [];
@@ -76,10 +82,8 @@ export class Queue {
   }
 
   push(label: EventLabel, json: string): void {
-    if (this.waiting.length >= this.limit) {
-      return this.listener.dropped({ ...label, reason: `${this.limit} events are already queued` });
-    }
-    this.waiting.push({ nth: (this.count += 1), label, json, since: Date.now() });
+    if (this.waiting.length >= this.limit) return this.reject(label, `${this.limit} events are already queued`);
+    this.waiting.push({ nth: this.nextNumber(), label, json, since: Date.now() });
     if (!this.running) {
       this.running = true;
       if (busyQueues.size === 0) process.on("exit", abandonBusyQueues);
@@ -89,17 +93,33 @@ export class Queue {
     }
   }
 
-  /** Ready once all that waits now has arrived or was given up. */
-  flush(): Promise<void> {
-    return new Promise((done) => {
-      this.flushes.push({ upTo: this.count, done });
+  /** Drops an event without queueing it. */
+  reject(label: EventLabel, reason: string): void {
+    this.drop({ nth: this.nextNumber(), label }, reason);
+  }
+
+  /** Implements `Emitter.flush`. */
+  async flush(timeout?: number): Promise<boolean> {
+    const [lastIgnored, upTo] = [this.lastIgnored, this.count];
+    let timer: NodeJS.Timeout | undefined;
+    const isSettled = await new Promise<boolean>((resolve) => {
+      if (timeout !== undefined) timer = setTimeout(resolve, timeout, false);
+      this.flushes.push({ upTo, done: () => resolve(true) });
       this.tell();
     });
+    clearTimeout(timer);
+    if (isSettled) this.lastFlushed = Math.max(this.lastFlushed, upTo);
+    return isSettled && this.lastDropped <= lastIgnored;
   }
 
   /** Reports all events at the exit. That closes the connection, so the node skips a request that it has not read yet. */
   abandon(): void {
     for (const { label } of this.waiting.splice(0)) this.listener.abandoned({ ...label, reason: EXIT_REASON });
+  }
+
+  private nextNumber(): number {
+    this.lastIgnored = this.lastFlushed;
+    return (this.count += 1);
   }
 
   private async run(): Promise<void> {
@@ -216,7 +236,8 @@ export class Queue {
     }
   }
 
-  private drop({ label }: Waiting, reason: string): void {
+  private drop({ nth, label }: Pick<Waiting, "nth" | "label">, reason: string): void {
+    this.lastDropped = Math.max(this.lastDropped, nth);
     this.listener.dropped({ ...label, reason });
   }
 

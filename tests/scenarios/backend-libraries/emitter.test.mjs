@@ -20,7 +20,36 @@ for (const backend of LANGUAGES) {
     const emitter = backend.emitter(node.privateUrl);
     await emitter.emit(note(["a", ""], 1));
     const { isFlushed, dropped } = await emitter.flush();
-    assert.deepEqual([isFlushed, dropped.map(({ event, rooms }) => [event, rooms])], [true, [["note", ["a", ""]]]]);
+    assert.deepEqual([isFlushed, dropped.map(({ event, rooms }) => [event, rooms])], [false, [["note", ["a", ""]]]]);
+  });
+
+  check(`${backend.name}: a drop fails each flush until a later event is emitted`, async () => {
+    const emitter = backend.emitter(node.privateUrl);
+    const flushAfter = async (...rooms) => {
+      for (const room of rooms) await emitter.emit(note(room, 1));
+      return (await emitter.flush()).isFlushed;
+    };
+    const results = [await flushAfter(), await flushAfter("a"), await flushAfter("", "a"), await flushAfter(), await flushAfter("a")];
+    assert.deepEqual(results, [true, true, false, false, true]);
+  });
+
+  check(`${backend.name}: flush fails after an event was given up or not kept`, async (defer) => {
+    const { url } = await startProxy(defer, node, () => [200, { results: [{ kept: false }] }]);
+    for (const emitter of [backend.emitter(url), backend.emitter(CLOSED_URL, { patience: 100 })]) {
+      await emitter.emit(note("a", 1));
+      const { isFlushed, dropped } = await emitter.flush();
+      assert.deepEqual([isFlushed, dropped.length], [false, 1]);
+    }
+  });
+
+  check(`${backend.name}: flush fails after the queue was full`, async (defer) => {
+    const { promise: isReleased, resolve: release } = Promise.withResolvers();
+    const { url } = await startProxy(defer, node, ({ forward }) => isReleased.then(() => forward()));
+    const emitter = backend.emitter(url, { queue: 1 });
+    for (const data of [1, 2]) await emitter.emit(note("a", data));
+    release();
+    const { isFlushed, dropped } = await emitter.flush();
+    assert.deepEqual([isFlushed, dropped.map(({ reason }) => reason)], [false, ["1 events are already queued"]]);
   });
 
   check(`${backend.name}: an event above the node's body limit is dropped alone`, async () => {
@@ -60,6 +89,23 @@ for (const backend of LANGUAGES) {
     await until("the connection is closed", () => isClosedByEmitter);
   });
 }
+
+check("JavaScript: concurrent flushes all fail, and one that times out hides no drop", async (defer) => {
+  const { promise: isReleased, resolve: release } = Promise.withResolvers();
+  const { url } = await startProxy(defer, node, ({ forward }) => isReleased.then(() => forward()));
+  const emitter = new library.Emitter({ url, key: API_KEY }).on("dropped", () => {});
+  emitter.to("a").emit("note");
+  emitter.to("a").emit("unencodable", 1n);
+  assert.equal(await emitter.flush(1), false);
+  emitter.to("a").emit("note");
+  release();
+  assert.equal(await emitter.flush(), false);
+
+  emitter.to("").emit("rejected");
+  const flushes = [emitter.flush(), emitter.flush()];
+  emitter.to("a").emit("note");
+  assert.deepEqual(await Promise.all([...flushes, emitter.flush()]), [false, false, false]);
+});
 
 check("JavaScript: warnings are printed before flush returns", async () => {
   for (const [emit, expected] of [['to(["a", ""]).emit("note")', /note was dropped.*'a'/], ['emitQuote("A", 1n)', /JSON.*quotes\/A/]]) {
@@ -102,7 +148,7 @@ check("JavaScript: an event for a missing user, symbol or namespace is dropped",
     emitter.emitWatchlistQuote("ann", value, {});
   }
   emitter.user("").emit("note");
-  await emitter.flush();
+  assert.equal(await emitter.flush(), false);
   assert.deepEqual([sent(), dropped.length], [[], missing.length * 9 + 1]);
   assert.deepEqual(dropped[0], { event: "note", rooms: ["user:"], reason: "undefined cannot be used as a user id" });
   assert.doesNotMatch(inspect(dropped), /hidden/);

@@ -89,8 +89,56 @@ class Lifecycle(unittest.TestCase):
                 emitter.to("").emit("rejected")
                 self.until(lambda: errors)
             emitter.to(self.room).emit("note", 1)
-            self.assertTrue(emitter.flush(20))
+            self.assertFalse(emitter.flush())
         self.assertEqual((errors, self.stored()), (["unknown encoding"], [1]))
+
+    @contextlib.contextmanager
+    def held_requests(self):
+        released, post = threading.Event(), Node.post
+        with mock.patch.object(Node, "post", lambda *args: released.wait() and post(*args)):
+            try:
+                yield
+            finally:
+                released.set()
+
+    def test_concurrent_flushes_all_report_a_drop(self):
+        async def flush_concurrently(emitter):
+            flushes = []
+            with self.held_requests():
+                for room in ["", self.room]:
+                    emitter.to(room).emit("note", 1)
+                    flushes += [asyncio.create_task(emitter.flushed()) for _ in range(2)]
+                    await asyncio.sleep(0)
+            return await asyncio.gather(*flushes)
+
+        self.assertEqual(asyncio.run(flush_concurrently(Emitter(on_dropped=id))), [False] * 4)
+
+    def test_flush_that_times_out_or_is_cancelled_hides_no_drop(self):
+        async def give_up(emitter):
+            with self.held_requests():
+                emitter.to(self.room).emit("note", 1)
+                emitter.to(self.room).emit("unencodable", object())
+                self.assertFalse(emitter.flush(0))
+                with self.assertRaises(asyncio.TimeoutError):
+                    await asyncio.wait_for(emitter.flushed(), 0.01)
+
+        emitter = Emitter(on_dropped=id)
+        # This also waits for the thread of the cancelled call.
+        asyncio.run(give_up(emitter))
+        for data, is_flushed in [(2, False), (3, True)]:
+            emitter.to(self.room).emit("note", data)
+            self.assertEqual(asyncio.run(emitter.flushed()), is_flushed)
+        self.assertEqual(self.stored(), [1, 2, 3])
+
+    def test_flush_fails_for_events_that_the_exit_abandons(self):
+        output = self.run_program("""
+            atexit.register(lambda: print("flushed:", emitter.flush()))
+            import tidings.shutdown
+            tidings.shutdown.EXIT_TIMEOUT_SECONDS = 0.1
+            emitter = tidings.Emitter(os.environ["CLOSED_URL"])
+            emitter.to(room).emit("note")
+        """)
+        self.assertIn("flushed: False", output)
 
     def test_trade_failed_sends_an_exception_as_name_and_message(self):
         for emitter in [Emitter(), Emitter(encoder=lambda _: "chosen")]:

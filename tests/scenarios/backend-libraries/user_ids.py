@@ -51,7 +51,7 @@ class UserIds(unittest.TestCase):
         self.addCleanup(patch.stop)
 
     def sent(self) -> list[str]:
-        self.assertTrue(self.emitter.flush(20))
+        self.assertEqual(self.emitter.flush(), not self.dropped)
         emits = [json.loads(text) for call in self.post.call_args_list for text in call.args[1]]
         return [emit.get("path") or ",".join(emit.get("rooms", ())) for emit in emits]
 
@@ -77,7 +77,7 @@ class UserIds(unittest.TestCase):
             self.emitter.of(value).emit("note")
         self.assertEqual(self.sent(), [])
         self.emitter.except_(None).emit("note")
-        self.assertTrue(self.emitter.flush(20))
+        self.assertFalse(self.emitter.flush())
         self.assertEqual(len(self.dropped), len(MISSING) + 1)
 
     def test_id_can_be_a_string_a_number_or_an_object_with_its_own_text(self) -> None:

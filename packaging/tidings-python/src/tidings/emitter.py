@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import secrets
 import weakref
@@ -65,12 +64,12 @@ class Emitter(Target):
         def push(event: str, fields: Mapping[str, Any]) -> None:
             label = EventLabel(event, fields.get("rooms", ()), fields.get("path"))
             if reason := fields.get("invalid"):
-                return queues.get().reporter.report_dropped(label, reason)
+                return queues.get().reject(label, reason)
             # An id that has nothing from before cannot be another process's, whatever that was copied from.
             try:
                 text = serializer.dumps({**fields, **common_fields, "id": secrets.token_urlsafe(12)})
             except Exception as error:  # The application's encoder may raise anything.
-                return queues.get().reporter.report_dropped(label, f"cannot encode the event as JSON: {error}")
+                return queues.get().reject(label, f"cannot encode the event as JSON: {error}")
             queues.get().push(label, text)
 
         # Made with the first event, as gevent may have changed by then what it is made of.
@@ -80,13 +79,17 @@ class Emitter(Target):
         weakref.finalize(push, _discard, weakref.ref(queues)).atexit = False
 
     def flush(self, timeout: float | None = None) -> bool:
-        """Waits until all that was sent before has arrived or was given up; false if the time is over first."""
+        """Waits until each earlier event has arrived or was dropped. Returns false on timeout, and after a drop.
+
+        A drop counts until a flush has waited for that event and another one is emitted.
+        """
         queue = self._queue.made()
         return queue is None or queue.flush(timeout)
 
     async def flushed(self, timeout: float | None = None) -> bool:
         """The same within asyncio."""
-        return await asyncio.to_thread(self.flush, timeout)
+        queue = self._queue.made()
+        return queue is None or await queue.flushed(timeout)
 
     def emit_portfolio_update(self, user_id: str, data: Any) -> None:
         """A user's portfolio has changed: `portfolio:updated`."""

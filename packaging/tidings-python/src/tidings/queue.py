@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import sys
 import threading
@@ -60,7 +61,13 @@ class Queue:
         self._limit = limit
         self._patience = patience
         self._waiting: deque[_Waiting] = deque()
+        # The number of the latest event, whether it was queued or not.
         self._count = 0
+        self._last_dropped = 0
+        # The latest event that a flush has waited for, and so has reported on.
+        self._last_flushed = 0
+        # The value of `_last_flushed` at the latest event. A flush ignores the drops up to this number.
+        self._last_ignored = 0
         self._most = MOST_EMITS
         self._changed = threading.Condition()
         self._thread: threading.Thread | None = None
@@ -81,16 +88,21 @@ class Queue:
             elif not self._is_running() and threading.main_thread().is_alive():
                 reason = "failed to start the sender thread"
             else:
-                self._count += 1
-                self._waiting.append(_Waiting(self._count, label, text, time.monotonic()))
+                self._waiting.append(_Waiting(self._next_number(), label, text, time.monotonic()))
                 self._changed.notify_all()
                 if is_without_threads() or is_to_be_copied():
                     self._lend()
             is_last_chance = self._thread is None or self._shutdown.has_run
         if reason:
-            self.reporter.report_dropped(label, reason)
+            self.reject(label, reason)
         elif is_last_chance:
             self._finish()
+
+    def reject(self, label: EventLabel, reason: str) -> None:
+        """Drops an event without queueing it."""
+        with self._changed:
+            self._last_dropped = self._next_number()
+        self.reporter.report_dropped(label, reason)
 
     def discard(self) -> None:
         """Ends the thread as soon as the queue is empty."""
@@ -101,12 +113,35 @@ class Queue:
             self._changed.release()
 
     def flush(self, timeout: float | None) -> bool:
-        """Waits until all that waits now has arrived or was given up; false if the time is over first."""
+        """Implements `Emitter.flush`."""
+        last_ignored, up_to = self._begin_flush()
+        return self._wait(up_to, timeout) and self._end_flush(last_ignored, up_to)
+
+    async def flushed(self, timeout: float | None) -> bool:
+        """Implements `Emitter.flushed`. Only the wait runs in a thread, so that a cancelled call hides no drop."""
+        last_ignored, up_to = self._begin_flush()
+        return await asyncio.to_thread(self._wait, up_to, timeout) and self._end_flush(last_ignored, up_to)
+
+    def _next_number(self) -> int:
+        self._last_ignored = self._last_flushed
+        self._count += 1
+        return self._count
+
+    def _begin_flush(self) -> tuple[int, int]:
+        with self._changed:
+            return self._last_ignored, self._count
+
+    def _end_flush(self, last_ignored: int, up_to: int) -> bool:
+        with self._changed:
+            self._last_flushed = max(self._last_flushed, up_to)
+            return self._last_dropped <= last_ignored
+
+    def _wait(self, up_to: int, timeout: float | None) -> bool:
+        """Waits until the events up to this number have arrived or were dropped. Returns false on timeout."""
         with self._changed:
             if threading.current_thread() is self._thread:
                 # A listener asks, for whom all else waits.
                 return not self._waiting
-            up_to = self._count
             return self._changed.wait_for(lambda: not self._waiting or self._waiting[0].nth > up_to, timeout)
 
     def _finish(self) -> None:
@@ -125,11 +160,13 @@ class Queue:
         if sends_here:
             self._send_all(time.monotonic() + self._shutdown.remaining_seconds())
             self._stop()
-        if self.flush(max(self._shutdown.remaining_seconds(), 0)):
+        if self._wait(self._count, max(self._shutdown.remaining_seconds(), 0)):
             return
         with self._changed:
             self._is_abandoned = self._thread is not None
             abandoned = list(self._waiting)
+            if abandoned:
+                self._last_dropped = max(self._last_dropped, abandoned[-1].nth)
             self._waiting.clear()
             self._changed.notify_all()
         for emit in abandoned:
@@ -297,6 +334,8 @@ class Queue:
         self._take(len(gone), [])
 
     def _drop(self, emit: _Waiting, reason: str) -> None:
+        with self._changed:
+            self._last_dropped = max(self._last_dropped, emit.nth)
         if not self._is_abandoned:
             _report(self.reporter.report_dropped, emit.label, reason)
 
