@@ -408,13 +408,21 @@ impl Cluster {
             .recipient_mask(&self.core.forward_queues.read(), rooms)
     }
 
+    /// Like [`Self::recipient_mask`], for a frame that is about to be forwarded with `topic`. Counts
+    /// it as lost for the peers whose grace period is over, whatever their rooms.
+    pub fn select_recipients(&self, rooms: &[RoomKey], topic: Option<RoomKey>) -> u64 {
+        // Under one lock, so that a returning peer gets either the frame or the report.
+        let queues = self.core.forward_queues.read();
+        if topic.is_some() {
+            queues.push(0, &Bytes::new(), topic);
+        }
+        self.core.recipient_mask(&queues, rooms)
+    }
+
     /// Queues a frame of 1 byte to 32 MiB for each peer in the mask `peers`, in order. Never blocks:
     /// frames for a peer that does not keep up are dropped.
     pub fn forward_frame(&self, peers: u64, frame: &[u8]) {
-        if peers != 0 {
-            let queues = self.core.forward_queues.read();
-            self.core.forward_frame(&queues, peers, frame, None);
-        }
+        self.forward_with_topic(peers, None, frame);
     }
 
     /// Replaces a frame for the peers that have not acknowledged it. Some may have received it.
@@ -422,19 +430,13 @@ impl Cluster {
         self.core.replace_frame(old, new);
     }
 
-    /// Forwards a frame to the recipients for `rooms`. A peer that misses it learns of `topic`
-    /// through [`ApplicationCallbacks::on_frames_lost`]. `encode` must not use the cluster.
-    pub fn forward_with_topic(
-        &self,
-        rooms: &[RoomKey],
-        topic: RoomKey,
-        encode: impl FnOnce() -> Vec<u8>,
-    ) {
-        // Under one lock, so that a returning peer gets either the frame or the report.
-        let queues = self.core.forward_queues.read();
-        let peers = self.core.recipient_mask(&queues, rooms);
-        let frame = if peers == 0 { Vec::new() } else { encode() };
-        self.core.forward_frame(&queues, peers, &frame, Some(topic));
+    /// Like [`Self::forward_frame`], for peers from [`Self::select_recipients`]. One that misses the
+    /// frame learns of `topic` through [`ApplicationCallbacks::on_frames_lost`].
+    pub fn forward_with_topic(&self, peers: u64, topic: Option<RoomKey>, frame: &[u8]) {
+        if peers != 0 {
+            let queues = self.core.forward_queues.read();
+            self.core.forward_frame(&queues, peers, frame, topic);
+        }
     }
 
     /// Returns the size of a peer's queue.

@@ -19,6 +19,7 @@ mod key;
 mod kit;
 mod limits;
 mod link;
+mod lost_events;
 mod membership;
 mod mongodb;
 mod network;

@@ -153,6 +153,10 @@ async fn offsets_from_minority_partition_cannot_recover_after_healing() {
     }
     // The majority takes over all slots.
     cluster.wait_for_slot_owners(&["a", "b"]).await;
+    eventually("the minority owns all slots too", async || {
+        cluster["c"].slot_ownership().await["figures"]["underCopiedSlots"] == 256.0
+    })
+    .await;
     let mut client = subscribe_to_trades(&cluster["c"], "alice").await;
     assert_eq!(emit_trade(&cluster["c"], "alice", 0).await["kept"], false);
     expect_trades(&mut client, 0..1).await;

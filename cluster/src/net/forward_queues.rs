@@ -7,9 +7,9 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use bytes::Bytes;
@@ -24,6 +24,8 @@ use crate::{
 /// Time for which a dead peer's expired queue is kept. If the peer returns later, it assumes that
 /// it has missed frames of all topics.
 const EXPIRED_QUEUE_TTL_MS: u64 = 600_000;
+/// Age from which a peer that is met for the first time may have had clients without this node.
+const MIN_AGE_FOR_CLIENTS: Duration = Duration::from_secs(10);
 /// Minimum time between two warnings about one peer's dropped frames.
 const DROP_WARNING_INTERVAL_MS: u64 = 10_000;
 
@@ -34,6 +36,8 @@ pub(crate) struct ForwardQueues {
     grace_period_ms: u64,
     queues: Vec<PeerQueue>,
     last_log_id: u64,
+    /// Whether any frame has had a topic, which a peer without a queue may have missed.
+    has_had_topic: AtomicBool,
     /// Whether this node is stopping, and rejects new frames.
     is_closed: bool,
 }
@@ -106,6 +110,10 @@ impl ForwardQueues {
             }
         } else {
             self.last_log_id += 1;
+            let mut log = ForwardLog::new(self.last_log_id, self.max_queue_bytes);
+            if *self.has_had_topic.get_mut() && may_have_clients(peer) {
+                log.skip_all_topics();
+            }
             self.queues.push(PeerQueue {
                 peer: peer.clone(),
                 address,
@@ -113,7 +121,7 @@ impl ForwardQueues {
                 is_peer_alive: true,
                 was_linked: false,
                 state: QueueState::Holding { until_ms },
-                log: Mutex::new(ForwardLog::new(self.last_log_id, self.max_queue_bytes)),
+                log: Mutex::new(log),
                 forwarded_count: AtomicU64::new(0),
                 dropped_count: AtomicU64::new(0),
                 last_gap_at: Mutex::new(Instant::now()),
@@ -199,7 +207,10 @@ impl ForwardQueues {
 impl ForwardQueues {
     /// Queues a frame for the peers in `mask`, and records its topic for those whose queue has
     /// expired. Returns the number of frames dropped.
-    pub(super) fn push(&self, mask: u64, frame: &Bytes, topic: Option<RoomKey>) -> u64 {
+    pub(crate) fn push(&self, mask: u64, frame: &Bytes, topic: Option<RoomKey>) -> u64 {
+        if topic.is_some() && !self.has_had_topic.load(Relaxed) {
+            self.has_had_topic.store(true, Relaxed);
+        }
         let mut dropped_count = 0;
         for queue in &self.queues {
             if let Some(topic) = topic.filter(|_| queue.is_expired()) {
@@ -360,6 +371,14 @@ impl PeerQueue {
             tracing::warn!(peer = %self.peer.name, count, why, "dropped live events and messages for a peer");
         }
     }
+}
+
+/// Returns whether a peer has run for a while. A generation is normally the Unix time of its start.
+fn may_have_clients(peer: &Peer) -> bool {
+    let started_at = SystemTime::UNIX_EPOCH + Duration::from_millis(peer.generation);
+    started_at
+        .elapsed()
+        .is_ok_and(|it| it > MIN_AGE_FOR_CLIENTS)
 }
 
 #[cfg(test)]

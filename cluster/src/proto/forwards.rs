@@ -51,6 +51,8 @@ struct DroppedTopics {
 }
 
 const MAX_LISTED_TOPICS: usize = 1024;
+/// Enough for one report from each peer.
+const MAX_UNITED_TOPICS: usize = 64 * MAX_LISTED_TOPICS;
 
 impl LostTopics {
     /// Returns whether a frame of `topic` may have been lost.
@@ -58,6 +60,20 @@ impl LostTopics {
         match self {
             Self::Listed(topics) => topics.contains(&topic),
             Self::Unknown => true,
+        }
+    }
+
+    /// Returns the topics of both reports.
+    pub fn union(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Listed(mut topics), Self::Listed(more)) => {
+                topics.extend(more);
+                match topics.len() <= MAX_UNITED_TOPICS {
+                    true => Self::Listed(topics),
+                    false => Self::Unknown,
+                }
+            }
+            _ => Self::Unknown,
         }
     }
 }

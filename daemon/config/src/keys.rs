@@ -458,7 +458,7 @@ settings! {
         /// s in Kubernetes).
         deadline: Duration = Duration::from_secs(25), POSITIVE_DURATION_TYPE;
         /// Period over which clients are disconnected, at random times, so that they do not all
-        /// reconnect at once. Must not exceed the deadline.
+        /// reconnect at once. Also used after lost live events. Must not exceed the deadline.
         spread: Duration = Duration::from_secs(5), DURATION_OR_OFF_TYPE;
     }
 

@@ -32,7 +32,7 @@
 //! | `outboxes` | `Outboxes` | queues emits, frames and held output |
 //! | `polling` | | routes HTTP polls and POSTs to a shard |
 //! | `state` | `ShardState` | everything that a shard owns, and the operations on it |
-//! | `moving` | `MovableClient` | connections that a rebalance closes |
+//! | `moving` | `MovableClient` | connections that are made to reconnect |
 //! | `thread` | `Shard` | the event loop |
 //! | `sse` | `SseClient` | connects and subscribes for an event stream |
 

@@ -37,6 +37,7 @@ pub(super) fn shard_settings(config: &Config) -> ShardSettings {
         max_payload_bytes: config.limits.payload,
         max_outbox_bytes: config.limits.outbox,
         max_backlog_bytes: config.limits.effective_backlog(),
+        reconnect_spread: config.drain.spread,
     }
 }
 

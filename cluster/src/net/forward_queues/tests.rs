@@ -1,5 +1,5 @@
 use super::*;
-use crate::proto::fixtures::test_address;
+use crate::proto::{Delivery, LostTopics, ReceiveProgress, StreamCursor, fixtures::test_address};
 
 fn link_peer(queues: &mut ForwardQueues, name: &str, generation: u64, link: u64) -> u64 {
     let peer = Peer {
@@ -99,4 +99,25 @@ fn memory_pressure_drops_the_frames_of_dead_peers_only() {
     link_peer(&mut queues, "b", 1, 2);
     queues.push(1, &"new".into(), None);
     assert_eq!(queues.expire_dead_peers(0), 0);
+}
+
+#[test]
+fn peer_that_is_met_late_learns_of_a_loss_unless_it_has_just_started() {
+    let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    let topic = Some(RoomKey(7));
+    for (topic, age_ms, is_lost) in [
+        (topic, 60_000, true),
+        (topic, 0, false),
+        (None, 60_000, false),
+    ] {
+        let mut queues = ForwardQueues::new(100, Duration::ZERO);
+        queues.push(0, &Bytes::new(), topic);
+        link_peer(&mut queues, "b", now_ms - age_ms, 1);
+        let log = queues.log_of_link(LinkId(1)).unwrap();
+        let position = log.lock().take_position().unwrap();
+        let frames = vec![Bytes::new(), position.slice(8..)];
+        let deliveries = ReceiveProgress::default().accept(&mut StreamCursor::default(), frames);
+        let expected = is_lost.then_some(Delivery::Loss(LostTopics::Unknown));
+        assert_eq!(deliveries, Some(Vec::from_iter(expected)));
+    }
 }

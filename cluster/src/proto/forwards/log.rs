@@ -95,6 +95,12 @@ impl ForwardLog {
         self.dropped_topics.insert(topic, self.first_seq);
     }
 
+    /// Records that frames of any topic may have been meant for the peer. The log must be new.
+    pub(crate) fn skip_all_topics(&mut self) {
+        self.first_seq += 1;
+        self.dropped_topics.unlisted_end = self.first_seq;
+    }
+
     /// Releases the sent frames before `seq`.
     pub(crate) fn acknowledge(&mut self, seq: u64) {
         while self.first_seq < seq && self.sent_count > 0 {

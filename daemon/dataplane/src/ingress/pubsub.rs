@@ -113,7 +113,10 @@ impl PubSub {
                 .peers
                 .reserve_forwarding(bytes, peers, Patience::Unlimited)
                 .await;
-            cluster.forward_with_topic(&[room], topic, || message.encode());
+            let peers = cluster.select_recipients(&[room], Some(topic));
+            if peers != 0 {
+                cluster.forward_with_topic(peers, Some(topic), &message.encode());
+            }
         }
         self.deliver(message.clone())
     }

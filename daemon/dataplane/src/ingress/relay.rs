@@ -31,7 +31,7 @@
 //! | `transport_options` | looks up the options of a connection on another node |
 //! | `client_proxy` | proxies clients to the node that holds their connection |
 //! | `query` | cluster-wide queries |
-//! | `rebalance` | moves clients from nodes above their share |
+//! | `rebalance` | moves clients from nodes above their share, and reconnects those that missed events |
 //! | `admin_watchers` | the Admin UI across nodes |
 //! | `tail` | collects the lines of `tidings tail` |
 
@@ -175,6 +175,10 @@ impl ApplicationCallbacks for ClusterRelay {
 
     fn on_frames_lost(&self, from: &Peer, topics: &LostTopics) {
         self.pubsub.disconnect_subscribers_of(topics, &from.name);
+        if let Some(local) = self.local_node.upgrade() {
+            self.rebalancer
+                .reconnect_affected_clients(local, topics.clone());
+        }
     }
 
     fn handle_request<'a>(&'a self, from: &'a Peer, request: Bytes) -> BoxFuture<'a, Bytes> {

@@ -1,6 +1,6 @@
 //! Forwards emits to the peers that have members in their rooms.
 
-use tidings_cluster::Cluster;
+use tidings_cluster::{Cluster, proto::RoomKey};
 
 use super::{
     Patience, Peers, QueueFull, Reservation, forward_gate,
@@ -8,7 +8,7 @@ use super::{
     room_hash,
 };
 use crate::{
-    event::{BROADCAST_ROOM, Emit},
+    event::{BROADCAST_ROOM, Emit, EmitRequest},
     ids::node_name_hash_of_socket_id,
 };
 
@@ -16,7 +16,8 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(crate) struct ForwardOptions<'a> {
     pub(crate) id: &'a str,
-    /// Whether the emit follows the commits so far. Conflated values do not.
+    /// Whether the emit has a live room. It then follows the commits so far, and a peer learns of its
+    /// loss. Neither holds for conflated values.
     pub(crate) is_ordered: bool,
     /// Asks the peers to collect acknowledgements.
     pub(crate) ack_request: Option<RemoteAckRequest>,
@@ -33,7 +34,8 @@ impl Peers {
         let Some(cluster) = self.cluster() else {
             return 0;
         };
-        let mut peers = self.interested_peer_mask(cluster, emit, options.is_namespace_wide)
+        let topic = (options.is_ordered && !emit.request.volatile).then(|| topic_of(&emit.request));
+        let mut peers = self.select_peers(cluster, emit, options.is_namespace_wide, topic)
             & !peer_mask_from_names(cluster, &emit.skip_nodes);
         if emit.request.volatile {
             peers = forward_gate::without_full_queues(cluster, peers);
@@ -47,7 +49,7 @@ impl Peers {
         };
         match options.is_ordered {
             _ if peers == 0 => {}
-            true => self.forward_with_commits(peers, encode),
+            true => self.forward_with_commits(peers, topic, encode),
             false => cluster.forward_frame(peers, &encode(&[])),
         }
         peers
@@ -81,7 +83,12 @@ impl Peers {
     }
 
     /// Forwards a frame that names the commits which `peers` have not been told of.
-    fn forward_with_commits(&self, peers: u64, encode: impl FnOnce(&[EmitDependency]) -> Vec<u8>) {
+    fn forward_with_commits(
+        &self,
+        peers: u64,
+        topic: Option<RoomKey>,
+        encode: impl FnOnce(&[EmitDependency]) -> Vec<u8>,
+    ) {
         let Some(cluster) = self.cluster() else {
             return;
         };
@@ -89,7 +96,7 @@ impl Peers {
         let commits = unsent.take(peers);
         // A concurrent frame that finds no commits left must not overtake this one.
         let _lock = (!commits.is_empty()).then_some(unsent);
-        cluster.forward_frame(peers, &encode(&commits));
+        cluster.forward_with_topic(peers, topic, &encode(&commits));
     }
 
     /// Returns the bitmask of the named peers.
@@ -163,6 +170,17 @@ impl Peers {
         emit: &Emit,
         is_namespace_wide: bool,
     ) -> u64 {
+        self.select_peers(cluster, emit, is_namespace_wide, None)
+    }
+
+    /// Like `interested_peer_mask`, and counts `topic` as lost for the peers that have expired.
+    fn select_peers(
+        &self,
+        cluster: &Cluster,
+        emit: &Emit,
+        is_namespace_wide: bool,
+        topic: Option<RoomKey>,
+    ) -> u64 {
         let (request, is_everywhere) = (
             &emit.request,
             is_namespace_wide || emit.options.is_everywhere,
@@ -171,8 +189,10 @@ impl Peers {
         let rooms = request.rooms.iter().map(String::as_str).chain(everybody);
         let key = |room: &str| room_hash(&request.namespace, room);
         let mut peers = match &request.rooms[..] {
-            [room] if !is_everywhere => cluster.recipient_mask(&[key(room)]),
-            _ => cluster.recipient_mask(&rooms.map(key).collect::<Vec<_>>()),
+            [room] if !is_everywhere => {
+                cluster.select_recipients(&[topic.unwrap_or_else(|| key(room))], topic)
+            }
+            _ => cluster.select_recipients(&rooms.map(key).collect::<Vec<_>>(), topic),
         };
         for room in &request.rooms {
             if let Some(tag) = node_name_hash_of_socket_id(room) {
@@ -181,6 +201,15 @@ impl Peers {
             }
         }
         peers
+    }
+}
+
+/// Returns what a peer learns if it misses an emit: the hash of its only room, or else of the room
+/// that has all sockets of its namespace.
+fn topic_of(request: &EmitRequest) -> RoomKey {
+    match &request.rooms[..] {
+        [room] => room_hash(&request.namespace, room),
+        _ => room_hash(&request.namespace, BROADCAST_ROOM),
     }
 }
 

@@ -44,6 +44,8 @@ pub struct ShardSettings {
     pub max_outbox_bytes: usize,
     /// Hard limit on the bytes queued for one client.
     pub max_backlog_bytes: usize,
+    /// Period over which many clients are made to reconnect.
+    pub reconnect_spread: std::time::Duration,
 }
 
 /// The lifecycle phase of a node.

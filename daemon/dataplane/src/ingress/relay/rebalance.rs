@@ -7,10 +7,12 @@
 //! |---|---|
 //! | `coordinator` | gathers the loads, and sends each step to the nodes |
 //! | `mover` | closes this node's clients |
+//! | `lost_events` | closes the clients that have missed live events, in the same way |
 //! | `expected_clients` | exempts moved clients from the connection rate limits |
 
 mod coordinator;
 mod expected_clients;
+mod lost_events;
 mod mover;
 
 use std::{
@@ -32,6 +34,7 @@ use super::{
 };
 use crate::rebalance::{Availability, NodeLoad, Outcome};
 use expected_clients::ExpectedClients;
+use lost_events::LossReports;
 use mover::ClientMover;
 
 /// Returns the local node's availability, and the number of connections at which it is full.
@@ -41,6 +44,7 @@ type AvailabilityCheck = Box<dyn Fn() -> (Availability, Option<usize>) + Send + 
 pub struct Rebalancer {
     mover: ClientMover,
     expected_clients: ExpectedClients,
+    loss_reports: LossReports,
     /// Unset while the node starts.
     availability_check: OnceLock<AvailabilityCheck>,
     /// The latest rebalance that this node coordinated.
@@ -90,6 +94,7 @@ impl Rebalancer {
         Self {
             mover: ClientMover::new(local_node),
             expected_clients: ExpectedClients::new(),
+            loss_reports: LossReports::default(),
             availability_check: OnceLock::new(),
             progress: Mutex::default(),
         }

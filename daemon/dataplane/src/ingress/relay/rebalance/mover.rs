@@ -2,21 +2,26 @@
 
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicUsize, Ordering::Relaxed},
-    time::Instant,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
 };
 
 use futures_util::future::join_all;
+use tidings_cluster::Cluster;
 use tokio::sync::oneshot;
 
 use super::{ExpectedClients, RebalanceRequest};
 use crate::{
+    hub::LocalNode,
     ingress::relay::{
         LocalNodeHandle,
         rpc::{PeerRequest, request_all_peers},
     },
     rebalance::STEP_INTERVAL,
-    shard::{command::Command, moving::MovableClient},
+    shard::{command::Command, moving::MovableClient, state::ShardState},
 };
 
 pub(super) struct ClientMover {
@@ -70,10 +75,7 @@ impl ClientMover {
             .query_shards(move |state| MovableClient::find_oldest(state, count));
         let clients = MovableClient::keep_oldest(oldest.await.concat(), count);
 
-        let addresses: Vec<_> = clients.iter().map(|it| it.ip).collect();
-        expected.add(&addresses, Instant::now());
-        let request = PeerRequest::Rebalance(RebalanceRequest::ExpectClients(addresses));
-        let (_, unresponsive) = request_all_peers::<()>(local.peers.cluster()?, &request).await;
+        let unresponsive = announce(local.peers.cluster()?, &clients, expected).await;
         if !unresponsive.is_empty() {
             tracing::warn!(
                 ?unresponsive,
@@ -81,20 +83,42 @@ impl ClientMover {
             );
             return None;
         }
-
-        let (started_at, mut results) = (tokio::time::Instant::now(), Vec::new());
-        for (nth, client) in clients.into_iter().enumerate() {
-            tokio::time::sleep_until(started_at + STEP_INTERVAL * nth as u32 / count as u32).await;
-            let (result_tx, result_rx) = oneshot::channel();
-            let close = Command::from_closure(move |state| {
-                let _ = result_tx.send(client.close(state));
-            });
-            let _ = local.shards[client.shard_index].mailbox.send(close).await;
-            results.push(result_rx);
-        }
-        let results = join_all(results).await;
-        let closed = results.iter().filter(|it| matches!(it, Ok(true))).count();
+        let close = MovableClient::close_if_settled;
+        let closed = close_evenly(&local, &clients, STEP_INTERVAL, close).await;
         self.closed_count.fetch_add(closed, Relaxed);
         Some(closed)
     }
+}
+
+/// Makes all nodes expect the reconnects of `clients`, and returns those that have not responded.
+pub(super) async fn announce(
+    cluster: &Cluster,
+    clients: &[MovableClient],
+    expected: &ExpectedClients,
+) -> Vec<Arc<str>> {
+    let addresses: Vec<_> = clients.iter().map(|it| it.ip).collect();
+    expected.add(&addresses, Instant::now());
+    let request = PeerRequest::Rebalance(RebalanceRequest::ExpectClients(addresses));
+    request_all_peers::<()>(cluster, &request).await.1
+}
+
+/// Calls `close` for each client on its shard, evenly over `period`. Returns how often it succeeded.
+pub(super) async fn close_evenly(
+    local: &LocalNode,
+    clients: &[MovableClient],
+    period: Duration,
+    close: fn(MovableClient, &mut ShardState) -> bool,
+) -> usize {
+    let (started_at, mut results) = (tokio::time::Instant::now(), Vec::new());
+    for (nth, &client) in clients.iter().enumerate() {
+        tokio::time::sleep_until(started_at + period * nth as u32 / clients.len() as u32).await;
+        let (result_tx, result_rx) = oneshot::channel();
+        let command = Command::from_closure(move |state| {
+            let _ = result_tx.send(close(client, state));
+        });
+        let _ = local.shards[client.shard_index].mailbox.send(command).await;
+        results.push(result_rx);
+    }
+    let results = join_all(results).await;
+    results.iter().filter(|it| matches!(it, Ok(true))).count()
 }
