@@ -107,7 +107,14 @@ impl CountingNode {
         let executable = executable.to_str().expect("a path in UTF-8");
         // On one core, the node has the same threads, and so the same batches, on every machine.
         let core = first_allowed_core();
-        let node = NodeBuilder::on_tmpfs()
+        let mut node = NodeBuilder::on_tmpfs();
+        if operation == Operation::LiveEmit {
+            // Unlike a table in the file, these variables keep the built-in channels.
+            node = node
+                .env("TIDINGS_CHANNELS__USER__ROOMS", "user:{user}")
+                .env("TIDINGS_CHANNELS__USER__CLASS", "live");
+        }
+        let node = node
             .wrapper_command(&[
                 "taskset",
                 "-c",

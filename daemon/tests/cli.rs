@@ -156,7 +156,7 @@ fn check_command_prints_summary_without_secrets() {
         "node         n1,",
         "http://[::]:8080/socket.io/",
         "subscribe:news {topic}",
-        "joins news:{topic}: live",
+        "joins news:{topic}: recoverable",
         "WARNING      http.origins",
         "***",
     ] {

@@ -90,8 +90,10 @@ async fn client_does_not_recover_across_a_change_that_was_rolled_back() {
 
 #[tokio::test]
 async fn rollback_is_detected_for_a_channel_that_a_reload_added() {
-    let node = NodeBuilder::new().toml_tables("[channels.y]\nrooms = ['y']\n");
-    let mut node = node.start().await;
+    let without_x = "[channels]
+        y = { rooms = ['y'], class = 'live' }
+        z = { rooms = ['z'], class = 'recoverable' }";
+    let mut node = NodeBuilder::new().toml_tables(without_x).start().await;
     node.replace_toml_tables(&channels("recoverable"));
     assert!(node.reload_config().0.success());
     assert_rollback_fails_recovery(node).await;

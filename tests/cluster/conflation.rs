@@ -145,6 +145,7 @@ async fn conflated_value_does_not_wait_for_unrelated_recoverable_events() {
         .with_toml_tables(ALERTS_CHANNEL_CONFIG)
         .start()
         .await;
+    cluster.wait_for_slot_owners(&["a", "b"]).await;
     let mut bob = cluster["b"].connect_as_user("bob").await;
     let item = "x".repeat(60);
     subscribe_to_prices(&mut bob).await;

@@ -15,6 +15,7 @@ class = 'recoverable'
 params.topic = {}
 [channels.chat]
 rooms = ['chat']
+class = 'live'
 ";
 
 /// Topics of the recoverable rooms: enough that every node owns some of the rooms.

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tidings_tests::{ClusterBuilder, SioClient, check_latency};
 
-const CHAT_CHANNEL_CONFIG: &str = "[channels.chat]\nrooms = ['chat']\npresence = true\n";
+const CHAT_CHANNEL_CONFIG: &str =
+    "[channels.chat]\nrooms = ['chat']\nclass = 'live'\npresence = true\n";
 
 async fn expect_presence_user(client: &mut SioClient, event: &str) -> Value {
     client.expect_event(event).await.args[0]["user"].clone()

@@ -97,7 +97,8 @@ async fn offset_drops_the_rooms_that_were_left_or_lost() {
     let mut client = reconnect(&node, 0, &client.drop_connection()).await;
     assert!(client.is_recovered());
     client.expect_event("rooms:lost").await;
-    assert_eq!(deliver(&node, &mut client, 0).await, 1);
+    // A recovery adds the slot of the broadcasts. The user's room shares the first room's.
+    assert_eq!(deliver(&node, &mut client, 0).await, 2);
 }
 
 #[tokio::test]

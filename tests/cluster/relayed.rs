@@ -21,7 +21,7 @@ const ROOM_COUNT: usize = 24;
 const RELAY_STARTED_LOG_LINE: &str = "relaying started";
 const RELAY_STOPPED_LOG_LINE: &str = "relaying stopped";
 
-const CHANNELS_CONFIG: &str = "[channels.chat]\nrooms = ['chat']\npresence = true\n\
+const CHANNELS_CONFIG: &str = "[channels.chat]\nrooms = ['chat']\nclass = 'live'\npresence = true\n\
                         [channels.trades]\nrooms = ['trades:{user}']\nclass = 'recoverable'\n";
 
 async fn start_cluster_in_network(

@@ -13,6 +13,9 @@ const CHANNELS: &str = "
 rooms = ['kept:{topic}']
 open = true
 class = 'recoverable'
+[channels.user]
+rooms = ['user:{user}']
+class = 'live'
 ";
 
 /// Enough rooms for every pair of nodes to hold one.
@@ -127,7 +130,12 @@ async fn drain_completes_the_parked_emits_of_a_batch() {
 
 #[tokio::test]
 async fn leave_for_a_silent_node_is_reported_and_keeps_its_place() {
-    let (cluster, network) = start(["a", "b"]).await;
+    // With a recoverable channel, both nodes would continue the log, and the repair could close Bob.
+    let (cluster, network) = ClusterBuilder::with_nodes(["a", "b"])
+        .with_config_value("auth.mode", "session")
+        .with_config_value("cluster.grace_period", "60s")
+        .start_on_emulated_network()
+        .await;
     let mut bob = cluster["b"].connect_with_new_session("bob").await;
     change_room(&cluster["a"], "join", "private").await;
     network.disconnect("b");

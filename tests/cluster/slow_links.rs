@@ -68,6 +68,8 @@ async fn cut_off_node_refuses_http_emits_and_retries_those_of_the_redis_port() {
     let (mut cluster, network) = start().await;
     let redis = open_redis_port(&mut cluster).await;
     let mut ann = subscribe_to_trades(&cluster["b"], "ann").await;
+    let mut bob = cluster["a"].connect_news_subscriber("bob", "x").await;
+
     network.disconnect("a");
     assert_eq!(publish_trades(&redis, 0..20).await, 0);
     let (status, response) = cluster["a"]
@@ -75,7 +77,6 @@ async fn cut_off_node_refuses_http_emits_and_retries_those_of_the_redis_port() {
         .await;
     assert_eq!(status, 503, "{response}");
 
-    let mut bob = cluster["a"].connect_news_subscriber("bob", "x").await;
     cluster["a"].emit_to_room("news:x", "headline", 1).await;
     bob.expect_event("headline").await;
 

@@ -97,7 +97,11 @@ async fn restarted_node_is_listed_once() {
 
 #[tokio::test]
 async fn commands_warn_of_differing_channels_and_of_forgetting_a_live_node() {
-    let mut cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+    // A reload cannot add the first recoverable channel.
+    let mut cluster = ClusterBuilder::with_nodes(["a", "b"])
+        .with_toml_tables("[channels.inbox]\nrooms = ['inbox']\nclass = 'recoverable'\n")
+        .start()
+        .await;
     let chat = "[channels.chat]\nrooms = ['chat']\nclass = 'live'\n";
     let typing = format!("{chat}client_events = ['typing']\n");
     let alerts = "[channels.alerts]\nrooms = ['alerts']\nclass = 'recoverable'\n";

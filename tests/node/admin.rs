@@ -594,7 +594,7 @@ async fn admin_overview_counts_exceeded_limits() {
 #[tokio::test]
 async fn rooms_can_be_sorted_by_size() {
     let node = NodeBuilder::new()
-        .toml_tables("[channels.news]\nrooms = [\"news:{topic}\"]\nopen = true\n")
+        .toml_tables("[channels.news]\nrooms = [\"news:{topic}\"]\nclass = \"live\"\nopen = true\n")
         .start()
         .await;
     let mut clients = Vec::new();

@@ -110,8 +110,10 @@ async fn probe(node: &RunningNode, client: &EnginePollingClient) -> EngineWsClie
     probe
 }
 
+/// Returns a node without a recoverable channel, so that no offset adds to a broadcast's size.
 fn node_without_timer_pings() -> NodeBuilder {
     NodeBuilder::new()
+        .toml_tables("[channels.news]\nrooms = ['news']\nclass = 'live'")
         .with_setting("auth.mode", "none")
         .with_setting("engine.ping_interval", "5m")
 }
@@ -149,7 +151,7 @@ async fn upgrade_waits_for_the_download_of_a_large_packet() {
         .await;
     websocket.send("5").await;
     broadcast_burst(&node, 1, 1).await;
-    assert_eq!(websocket.recv_text().await, r#"42["e","x",null]"#);
+    assert_eq!(websocket.recv_text().await, r#"42["e","x"]"#);
 }
 
 /// Checks a client whose progress the node's writes do not show, as behind a proxy's buffers.

@@ -278,7 +278,9 @@ fn is_missing_credentials_error(packet: &str) -> bool {
 /// ping queued behind a hundred events would time out before it arrived.
 #[tokio::test]
 async fn ping_is_sent_ahead_of_queued_events() {
+    // Without a recoverable channel, broadcasts have no offset.
     let node = NodeBuilder::new()
+        .toml_tables("[channels.news]\nrooms = ['news']\nclass = 'live'")
         .with_setting("auth.mode", "none")
         .with_setting("engine.ping_interval", "200ms")
         .start()
@@ -388,8 +390,8 @@ async fn active_poller_receives_large_burst() {
 /// default, spaces and non-ASCII characters are rejected.
 #[tokio::test]
 async fn channel_parameter_can_be_configured_to_accept_any_text() {
-    let chat = "[channels.chat]\nrooms = [\"chat:{room}\"]\nopen = true\nparams.room = { chars = \"any text\" }\n\
-                [channels.plain]\nrooms = [\"plain:{room}\"]\nopen = true\n";
+    let chat = "[channels.chat]\nrooms = [\"chat:{room}\"]\nclass = \"live\"\nopen = true\nparams.room = { chars = \"any text\" }\n\
+                [channels.plain]\nrooms = [\"plain:{room}\"]\nclass = \"live\"\nopen = true\n";
     let node = NodeBuilder::new()
         .with_setting("auth.mode", "none")
         .toml_tables(chat);

@@ -14,6 +14,7 @@ use wtransport::{ClientConfig, Endpoint, RecvStream, endpoint::ConnectOptions};
 const CHANNELS: &str = r#"
 [channels.news]
 rooms = ["news:{topic}"]
+class = "live"
 open = true
 [channels.ledger]
 rooms = ["ledger:{topic}"]

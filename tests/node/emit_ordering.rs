@@ -26,6 +26,10 @@ rooms = ['kept']
 class = 'recoverable'
 [channels.news]
 rooms = ['news']
+class = 'live'
+[channels.user]
+rooms = ['user:{user}']
+class = 'live'
 ";
 
 const EVENT_COUNT: usize = 200;

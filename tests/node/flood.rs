@@ -4,8 +4,14 @@ use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
 use tidings_tests::{EnginePollingClient, NodeBuilder, RunningNode, SioClient};
 
-const LIVE_CHANNELS_TOML: &str =
-    "[channels.news]\nrooms = [\"news\"]\n[channels.sport]\nrooms = [\"sport\"]\n";
+const LIVE_CHANNELS_TOML: &str = "
+[channels.news]
+rooms = ['news']
+class = 'live'
+[channels.sport]
+rooms = ['sport']
+class = 'live'
+";
 const RECOVERABLE_CHANNEL_TOML: &str =
     "[channels.kept]\nrooms = [\"kept\"]\nclass = \"recoverable\"\n";
 

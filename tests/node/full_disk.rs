@@ -17,6 +17,7 @@ use tokio::{
 const CHANNELS_TOML: &str = "
 [channels.news]
 rooms = ['news']
+class = 'live'
 [channels.quotes]
 rooms = ['quotes']
 class = 'conflated'
@@ -227,4 +228,24 @@ async fn retries_of_a_rejected_record_write_last_for_seconds() {
     let elapsed = started_at.elapsed();
     fixture.node.free_disk_space();
     assert!(elapsed >= Duration::from_secs(3), "{elapsed:?}");
+}
+
+#[tokio::test]
+async fn new_client_connects_without_recovery_and_gets_later_broadcasts() {
+    let builder = NodeBuilder::new().with_setting("auth.mode", "none");
+    let fixture = FullDiskFixture::start(builder).await;
+    let (node, broadcast) = (&fixture.node, json!({"broadcast": true, "event": "e"}));
+    let emit = json!({"room": "other:kept", "event": "e"});
+    let (_, response) = node.api_request("POST", "/api/v1/emit", emit).await;
+    assert_eq!(response["error"]["code"], "unavailable");
+
+    let mut client = node.connect_as_user("ann").await;
+    assert_eq!(client.recovery_id(), None);
+    node.free_disk_space();
+    eventually("the broadcast is stored", async || {
+        let request = node.api_request("POST", "/api/v1/emit", broadcast.clone());
+        request.await.0 == 202
+    })
+    .await;
+    client.expect_event("e").await;
 }

@@ -11,7 +11,7 @@ use tidings_tests::{
 };
 use tokio::time::sleep;
 
-const CHANNELS_TOML: &str = "[channels.news]\nrooms = ['news']\n[channels.orders]\n
+const CHANNELS_TOML: &str = "[channels.news]\nrooms = ['news']\nclass = 'live'\n[channels.orders]\n
                         rooms = ['orders:{user}']\nclass = 'recoverable'\n";
 
 /// Starts a node that sends `events` to the hook server and has the channels in `CHANNELS_TOML`.
@@ -613,8 +613,8 @@ async fn hook_failure_during_upgrade_closes_websocket() {
 #[tokio::test]
 async fn integer_ids_are_accepted_and_invalid_requests_skip_hook() {
     let server = MockWebhookServer::start(|_| json!({})).await;
-    let tables =
-        server.config_toml(&["subscribe:project"]) + "[channels.project]\nrooms = ['project:{id}']";
+    let tables = server.config_toml(&["subscribe:project"])
+        + "[channels.project]\nrooms = ['project:{id}']\nclass = 'live'";
     let node = NodeBuilder::new().toml_tables(&tables).start().await;
     let session = node.create_session_from_body(json!({"userId": 7})).await;
     let mut client = node.connect_client(&session).await;

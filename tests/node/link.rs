@@ -315,7 +315,7 @@ async fn unconfigured_node_hands_namespaces_to_linked_server() {
 
 #[tokio::test]
 async fn linked_server_cannot_take_over_configured_namespaces() {
-    let own = "[channels.news]\nrooms = ['news:all']";
+    let own = "[channels.news]\nrooms = ['news:all']\nclass = 'live'";
     for tables in [own, "[[namespaces]]\nname = '/'"] {
         let node = NodeBuilder::new().toml_tables(tables).start().await;
         let _server = start_linked_server("one", &node.private_url()).await;
@@ -506,7 +506,7 @@ cases! {
 #[tokio::test]
 async fn adapter_works_in_namespaces_that_the_node_does_not_serve() {
     let tables = "[[namespaces]]\nname = '/news'\n\
-                  [channels.news]\nnamespace = '/news'\nrooms = ['news:all']\n";
+                  [channels.news]\nnamespace = '/news'\nrooms = ['news:all']\nclass = 'live'\n";
     let node = NodeBuilder::new().toml_tables(tables).start().await;
     let url = node.private_url();
     let script = ClientScript::javascript("adapter/broadcasts.mjs").args([&*url, &url]);

@@ -322,7 +322,7 @@ async fn emit_latency_is_recorded() {
     }
     let nobody = json!({"room": "nobody's", "event": "e", "data": 1});
     node.api_post("emit", nobody).await;
-    let live = json!({"broadcast": true, "event": "e", "data": 1});
+    let live = json!({"room": alice.sid(), "event": "e", "data": 1});
     node.api_post("emit", live).await;
     node.report_executed_trade("alice", json!({"orderId": "o-1"}))
         .await;

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 const NEWS_CHANNEL_TOML: &str = "[[namespaces]]\nname = '/'\n[[namespaces]]\nname = '/more'
-                    [channels.news]\nrooms = ['news']\n";
+                    [channels.news]\nrooms = ['news']\nclass = 'live'\n";
 
 /// Starts a node. Returns it with its Redis address and a client subscribed to `news`.
 async fn start_redis_node_with_subscriber() -> (RunningNode, String, SioClient) {

@@ -7,7 +7,7 @@ use futures_util::{StreamExt, stream};
 use serde_json::json;
 use tidings_tests::{EngineWsClient, NodeBuilder, RunningNode};
 
-const LIVE_CHANNELS_TOML: &str = "[channels.news]\nrooms = [\"news\"]\n";
+const LIVE_CHANNELS_TOML: &str = "[channels.news]\nrooms = [\"news\"]\nclass = \"live\"\n";
 
 /// Number of clients, chosen so that a broadcast takes much longer than one reply.
 const CLIENT_COUNT: usize = 3000;

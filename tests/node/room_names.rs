@@ -7,7 +7,7 @@ use tidings_tests::{
 };
 
 /// A channel whose room names are free text chosen by clients.
-const CHAT_CHANNEL_TOML: &str = "[channels.chat]\nrooms = ['chat:{item}']\nopen = true\n\
+const CHAT_CHANNEL_TOML: &str = "[channels.chat]\nrooms = ['chat:{item}']\nclass = 'live'\nopen = true\n\
                     [channels.chat.params.item]\nchars = 'any text'\nmax = 2000\n";
 
 /// Percent-encodes every byte of a URL path segment.

@@ -5,6 +5,8 @@ use std::time::Duration;
 use serde_json::json;
 use tidings_tests::{IncomingMessage, NodeBuilder, RunningNode, SioClient};
 
+const LIVE_USER_ROOMS_TOML: &str = "[channels.user]\nrooms = ['user:{user}']\nclass = 'live'";
+
 const EVENT_COUNT: u64 = 100;
 
 /// Delay between emits, longer than the cooldown during which a shard batches output after a flush.
@@ -57,8 +59,8 @@ async fn start_single_shard_node_with_clients(
 /// for each history slot that opens.
 #[tokio::test]
 async fn shard_does_not_wake_itself() {
-    let (node, mut clients) =
-        start_single_shard_node_with_clients(NodeBuilder::new(), &["ann"]).await;
+    let node = NodeBuilder::new().toml_tables(LIVE_USER_ROOMS_TOML);
+    let (node, mut clients) = start_single_shard_node_with_clients(node, &["ann"]).await;
     let mut events = 0;
     for number in 0..EVENT_COUNT {
         let before = shard_write_syscall_count(&node);
@@ -92,6 +94,7 @@ async fn idle_shard_does_not_wake_every_second() {
 #[tokio::test]
 async fn slow_reader_gets_events_in_order_until_disconnected() {
     let node = NodeBuilder::new()
+        .toml_tables(LIVE_USER_ROOMS_TOML)
         .with_setting("limits.payload", "64KiB")
         .with_setting("limits.outbox", "64KiB");
     let (node, _) = start_single_shard_node_with_clients(node, &[]).await;

@@ -32,7 +32,9 @@ async fn fetch_user_socket_count(node: &RunningNode, user: &str) -> usize {
 
 #[tokio::test]
 async fn slow_reader_is_closed_without_affecting_others() {
+    // Without a recoverable channel, no history of the broadcasts adds to the measured memory.
     let node = NodeBuilder::new()
+        .toml_tables("[channels.news]\nrooms = ['news']\nclass = 'live'")
         .with_setting("limits.payload", "128KiB")
         .with_setting("limits.outbox", "256KiB")
         .start()

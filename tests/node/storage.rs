@@ -70,9 +70,9 @@ async fn fetch_storage_health(node: &RunningNode) -> String {
     health["storage"].to_string()
 }
 
+/// Emits to the socket's id, which is live and so needs no storage.
 async fn assert_client_receives_emit(node: &RunningNode, client: &mut SioClient) {
-    node.emit(json!({"user": "alice", "event": "e", "args": [1]}))
-        .await;
+    node.emit_to_room(client.sid(), "e", 1).await;
     client.expect_event("e").await;
 }
 

@@ -15,11 +15,16 @@ CHANNELS = """
 [channels.trades]
 rooms = ["trades:{user}"]
 class = "recoverable"
+[channels.user]
+rooms = ["user:{user}"]
+class = "live"
 [channels.desk]
 rooms = ["desk:{id}"]
+class = "live"
 open = true
 [channels.team]
 rooms = ["team:{id}"]
+class = "live"
 open = true
 presence = true
 """

@@ -45,4 +45,4 @@ class LiveNode(DefaultNode):
     """One node whose only channel is a live `trades`."""
 
     name = "1 node, live channel"
-    channels = '[channels.trades]\nrooms = ["trades:{user}"]\n'
+    channels = '[channels.trades]\nrooms = ["trades:{user}"]\nclass = "live"\n'

@@ -94,6 +94,9 @@ class CommandCluster(EmulatedCluster):
 [channels.feed]
 rooms = {json.dumps(rooms)}
 class = "recoverable"
+[channels.user]
+rooms = ["user:{{user}}"]
+class = "live"
 [[namespaces]]
 name = "/"
 [[namespaces]]
@@ -122,6 +125,7 @@ class GrowthCluster(EmulatedCluster):
     channels = """
 [channels.news]
 rooms = ["news:{id}"]
+class = "live"
 open = true
 [channels.chat]
 rooms = ["chat:{id}"]

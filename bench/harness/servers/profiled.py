@@ -18,6 +18,12 @@ class ProfiledNode(LargeHistoryNode):
         return callgrind.launcher(self.folder)
 
 
+class LiveProfiledNode(ProfiledNode):
+    """A node whose users' own rooms are live."""
+
+    channels = ProfiledNode.channels + '[channels.user]\nrooms = ["user:{user}"]\nclass = "live"\n'
+
+
 class SmallProfiledNode(ProfiledNode):
     """A node whose history is soon full."""
 

@@ -36,8 +36,10 @@ class Tidings(Server):
     config = """
 [channels.bench]
 rooms = ["bench"]
+class = "live"
 [channels.probe]
 rooms = ["probe"]
+class = "live"
 [channels.watchlist]
 rooms = ["quote:{symbol}"]
 open = true

@@ -38,7 +38,7 @@ class LiveRooms(Tidings):
     """A node with one channel, which joins a shared room and the user's own."""
 
     name = "live rooms"
-    config = '[channels.bench]\nrooms = ["bench", "own:{user}"]\n'
+    config = '[channels.bench]\nrooms = ["bench", "own:{user}"]\nclass = "live"\n'
     watchlist = ""
 
 
@@ -46,7 +46,7 @@ class RecoverableRooms(LiveRooms):
     """The same channel with recovery."""
 
     name = "recoverable rooms"
-    config = LiveRooms.config + 'class = "recoverable"\n'
+    config = LiveRooms.config.replace('"live"', '"recoverable"')
 
 
 def suite(session: Session) -> None:

@@ -18,7 +18,7 @@ from ..fleet import Fleet
 from ..load import FIXED_EVENT, Invalid, Options
 from ..model import Bar, Figure, Runner, Scenario, entries
 from ..result import Result, spread
-from ..servers.profiled import ProfiledNode, SmallProfiledNode
+from ..servers.profiled import LiveProfiledNode, ProfiledNode, SmallProfiledNode
 from ..session import Session
 
 USERS = 500
@@ -134,7 +134,10 @@ def _profile(node: ProfiledNode, work: Callable[[], None], operations: int) -> d
 
 ROWS = {
     "live": Operation(
-        "live emit to a user", partial(_measure_emits, "user"), {INSTRUCTIONS: 20_000}
+        "live emit to a user",
+        partial(_measure_emits, "user"),
+        {INSTRUCTIONS: 20_000},
+        LiveProfiledNode,
     ),
     "recoverable": Operation(
         "recoverable emit",

@@ -46,11 +46,12 @@ events = ["room-occupied:doc", "room-empty:doc", "user-joined:doc", "user-left:d
 secret = "a secret that is only for measuring"
 [channels.doc]
 rooms = ["doc:{{id}}"]
+class = "live"
 open = true
 presence = true
 presence_state = true
 """
-PLAIN_CHANNEL = '[channels.bench]\nrooms = ["bench"]\n'
+PLAIN_CHANNEL = '[channels.bench]\nrooms = ["bench"]\nclass = "live"\n'
 
 
 class _Hook(BaseHTTPRequestHandler):

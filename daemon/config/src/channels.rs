@@ -19,10 +19,10 @@ settings! {
         /// Rooms that `subscribe:NAME` joins. {user} is the session's user. The client supplies
         /// every other variable, as one value or as a list ({symbol}: `symbol` or `symbols`).
         rooms: Vec<RoomTemplate> = Vec::new(), ROOM_TEMPLATE_LIST_TYPE;
-        /// Delivery guarantee. "live": each event at most once. "conflated": only the latest value,
-        /// at most once per interval. "recoverable": each event exactly once and in order, even
-        /// across a reconnect. docs/guarantees.md lists the exceptions.
-        class: DeliveryClass = DeliveryClass::Live, DELIVERY_CLASS_TYPE;
+        /// Delivery guarantee. "recoverable": each event exactly once and in order, even across a
+        /// reconnect. "live": only the events sent while the client is connected. "conflated": only
+        /// the latest value, at most once per interval. docs/guarantees.md lists the exceptions.
+        class: DeliveryClass = DeliveryClass::Recoverable, DELIVERY_CLASS_TYPE;
         /// Minimum time between two values of a room. Only for class "conflated".
         interval: Duration = Duration::ZERO, POSITIVE_DURATION_TYPE, reloadable;
         /// Whether a room has one value per event name, instead of one in all. Only for class
@@ -49,7 +49,7 @@ settings! {
         /// Claims that a subscriber must have, such as a role.
         require: RequiredClaims = RequiredClaims::default(), REQUIRED_CLAIMS_TYPE, reloadable;
         /// Whether clients without a login may connect to the namespace and subscribe to this
-        /// channel. They also get the namespace's broadcasts.
+        /// channel. They get no broadcasts.
         guests: bool = false, BOOLEAN_TYPE, reloadable;
         /// Whether a subscriber may choose any value for a variable that no claim restricts. Such
         /// a channel needs this, `guests` or a subscribe hook. Claims and hooks still apply.

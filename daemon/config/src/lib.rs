@@ -24,6 +24,7 @@
 //! | `hooks` | webhooks |
 //! | `logins` | tokens, and logins that the application checks |
 //! | `room_access` | PURE: who may be in a room, and the checks for settings that leak |
+//! | `room_set` | PURE: sets of recoverable rooms, including those that need no channel |
 //! | `claim_rules`, `room`, `param`, `origin`, `key_source`, `url` | validated value types |
 
 use std::collections::BTreeMap;
@@ -55,6 +56,7 @@ mod problem;
 mod reload;
 mod room;
 mod room_access;
+mod room_set;
 mod snapshot;
 mod source;
 mod stored;
@@ -85,6 +87,7 @@ pub use problem::{ConfigError, SettingProblem};
 pub use reload::ReloadPlan;
 pub use room::{RoomTemplate, RoomTemplateError, USER_TEMPLATE_VARIABLE};
 pub use room_access::{AccessRules, Applicant, Approval};
+pub use room_set::{RoomSet, is_implicit_room};
 pub use snapshot::{FilterCondition, FilterValue, SnapshotQuery, SortField};
 pub use source::SettingSource;
 pub use stored::StoredList;

@@ -184,6 +184,12 @@ pub struct EncodedEmit {
 }
 
 impl EncodedEmit {
+    /// Returns whether the emit is a broadcast, which no guest gets.
+    #[inline]
+    pub(crate) fn is_broadcast(&self) -> bool {
+        *self.rooms[0] == *BROADCAST_ROOM
+    }
+
     /// Returns the emit for a socket that it skips only because of rooms whose snapshots may still
     /// refuse that socket.
     ///

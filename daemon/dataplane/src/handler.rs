@@ -56,8 +56,8 @@ pub trait ApplicationHandler: Send + Sync + 'static {
     /// Returns the delivery guarantee of a room.
     fn room_class(&self, namespace: &str, room: &str) -> RoomClass;
 
-    /// Returns the namespaces and templates of all recoverable rooms, for peers whose settings may
-    /// differ. `None` means that classes are the same on all nodes.
+    /// Returns all recoverable rooms, as namespaces and texts of `RoomSet`s, for peers whose settings
+    /// may differ. `None` means that classes are the same on all nodes.
     fn recoverable_room_templates(&self) -> Option<Vec<(String, String)>> {
         None
     }

@@ -29,7 +29,7 @@
 //! | `reconnect_allowance` | exempts reconnecting clients from per-address limits |
 
 pub mod catch_up;
-mod classes;
+pub(crate) mod classes;
 pub(crate) mod commands;
 pub mod copies;
 pub mod event;

@@ -42,7 +42,7 @@ async fn acknowledged_events_precede_later_emits_and_others_are_refused() {
     let node = NodeBuilder::new()
         .with_setting("node.shards", 1)
         .toml_tables(
-            "[channels]\nchat = { rooms = ['chat:{id}'], open = true, client_events = ['typing'] }",
+            "[channels]\nchat = { rooms = ['chat:{id}'], class = 'live', open = true, client_events = ['typing'] }",
         )
         .start()
         .await;

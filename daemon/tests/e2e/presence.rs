@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tidings_harness::{NodeBuilder, eventually};
 
 const CHAT_CHANNEL_TOML: &str =
-    "[channels.chat]\nrooms = ['chat:{room}']\nopen = true\npresence = true\n";
+    "[channels.chat]\nrooms = ['chat:{room}']\nclass = 'live'\nopen = true\npresence = true\n";
 
 #[tokio::test]
 async fn presence_reports_each_user_once_across_connections() {

@@ -130,14 +130,13 @@ async fn restores_exact_room_membership() {
 #[tokio::test]
 async fn live_events_are_not_replayed() {
     let (node, session, client) = start_node_with_subscriber(NodeBuilder::new()).await;
+    let sid = client.sid().to_owned();
     let recovery = client.drop_connection();
-    node.emit(json!({"user": "alice", "event": "live", "args": [1]}))
-        .await;
+    node.emit_to_room(&sid, "live", 1).await;
     emit_trades(&node, 0, 1).await;
     let mut client = node.reconnect_client(&session, &recovery).await;
     expect_trades(&mut client, 0, 1).await;
-    node.emit(json!({"user": "alice", "event": "live", "args": [2]}))
-        .await;
+    node.emit_to_room(&sid, "live", 2).await;
     assert_eq!(client.expect_event("live").await.args[0], 2);
 }
 
@@ -147,10 +146,10 @@ async fn trailing_string_argument_does_not_corrupt_offset() {
     emit_trades(&node, 0, 1).await;
     expect_trades(&mut client, 0, 1).await;
     // The JavaScript client treats any trailing string as an offset.
-    node.emit(json!({"user": "alice", "event": "live", "args": ["not an offset"]}))
+    node.emit(json!({"room": client.sid(), "event": "live", "args": ["not an offset"]}))
         .await;
     client.expect_event("live").await;
-    node.emit(json!({"user": "alice", "event": "live", "args": []}))
+    node.emit(json!({"room": client.sid(), "event": "live", "args": []}))
         .await;
     client.expect_event("live").await;
     let recovery = client.drop_connection();

@@ -30,6 +30,9 @@ rooms = ['job:{id}']
 open = true
 class = 'conflated'
 interval = '60s'
+[channels.user]
+rooms = ['user:{user}']
+class = 'live'
 ";
 
 /// Starts a node with one shard, and a hook for `event`.

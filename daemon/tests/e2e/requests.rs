@@ -7,7 +7,7 @@ const CHANNELS: &str = "[channels]
 chat = { rooms = ['chat:{id}'], open = true, class = 'recoverable', history = true }
 plain = { rooms = ['plain:{id}'], open = true, class = 'recoverable' }
 team = { rooms = ['team:{id}'], class = 'recoverable', history = true, params.id.claim = 'teams' }
-live = { rooms = ['live:{id}'], open = true }
+live = { rooms = ['live:{id}'], open = true, class = 'live' }
 ";
 
 async fn connect(node: &RunningNode, extension: &str) -> SioClient {
@@ -107,7 +107,8 @@ async fn other_clients_are_not_affected() {
         reply,
         json!({"ok": true, "joined": ["a"], "rejected": [], "rooms": ["chat:a"]})
     );
-    for room in ["chat:a", "user:ann"] {
+    client.subscribe("live", json!({"id": "a"})).await;
+    for room in ["chat:a", "live:a", "user:ann"] {
         node.emit_to_room(room, "note", 1).await;
         assert_eq!(
             client.expect_event("note").await.args[1],

@@ -25,7 +25,11 @@ rooms = ['news']
 class = 'recoverable'
 [channels.lobby]
 rooms = ['lobby']
+class = 'live'
 presence = true
+[channels.user]
+rooms = ['user:{user}']
+class = 'live'
 ";
 
 /// A query for the rooms `chat:tea` and `news`.

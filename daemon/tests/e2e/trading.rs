@@ -234,7 +234,7 @@ mod unknown_events {
 #[tokio::test]
 async fn configured_channels_replace_all_defaults() {
     let node = NodeBuilder::new()
-        .toml_tables("[channels.news]\nrooms = [\"news:{topic}\"]\nopen = true\n")
+        .toml_tables("[channels.news]\nrooms = [\"news:{topic}\"]\nclass = \"live\"\nopen = true\n")
         .start()
         .await;
     let mut alice = node.connect_with_new_session("alice").await;

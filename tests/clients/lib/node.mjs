@@ -9,6 +9,7 @@ import { join, resolve } from "node:path";
 import { text } from "node:stream/consumers";
 import { newHost, PORTS } from "./addresses.mjs";
 import { until } from "./check.mjs";
+import { SLOT_COUNT, sum } from "./replication.mjs";
 import { countNode } from "./share.mjs";
 
 export const API_KEY = "key-of-the-script-tests";
@@ -266,5 +267,8 @@ export async function formCluster(nodes) {
     await node.waitUntilReady();
     await node.waitForPeers(nodes.length - 1);
   }
+  // Until then, a client that does not retry could fail to connect.
+  const countOwnedSlots = async () => sum(await Promise.all(nodes.map((it) => it.metric("history_owned_slots"))));
+  if (nodes.length > 1) await until("all slots have owners", async () => (await countOwnedSlots()) >= SLOT_COUNT, START_TIMEOUT_MS, 100);
   return nodes;
 }

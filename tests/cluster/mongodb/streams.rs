@@ -20,6 +20,7 @@ class = "recoverable"
 snapshot = { collection = "trades", filter = ["userId={user}"], sort = ["-_id"], limit = 1 }
 [channels.ticks]
 rooms = ["ticks:{user}"]
+class = "live"
 snapshot = { collection = "ticks", filter = ["userId={user}"], sort = ["-_id"], limit = 1 }
 "#;
 

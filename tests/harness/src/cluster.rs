@@ -38,7 +38,8 @@ const CLUSTER_PORT: u16 = 7946;
 const SLOT_ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Channel configured on every node: `subscribe:news {topic}` joins the live room `news:TOPIC`.
-const NEWS_CHANNEL_CONFIG: &str = "[channels.news]\nrooms = [\"news:{topic}\"]\nopen = true\n";
+const NEWS_CHANNEL_CONFIG: &str =
+    "[channels.news]\nrooms = [\"news:{topic}\"]\nclass = \"live\"\nopen = true\n";
 
 /// Builder for a test cluster.
 pub struct ClusterBuilder {

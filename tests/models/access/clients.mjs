@@ -17,6 +17,10 @@ class Client {
   isOnline = false;
   canRecover = false;
   memberships = new Memberships();
+  /** The rooms at the last disconnect, before any later removal. */
+  recordedRooms = [];
+  /** Whether a backend has added the socket to a room without a channel. */
+  hadUndefinedRoom = false;
 
   constructor(definition, node, namespace) {
     Object.assign(this, definition, { node, namespace });

@@ -21,7 +21,7 @@ export function formatSettings({ namespace, generator, hook }, { channels, hooks
     formatTable("[namespaces]", { name: namespace, linked: generator.isLinked }),
     hooks.length > 0 ? formatTable("[hooks]", { namespace, url: hook.url, secret: SECRET, events: hooks, timeout: "30s" }) : "",
     formatTable(`channels.${generator.prefix}lobby`, lobby),
-    formatTable(`channels.${generator.prefix}filler`, { namespace, rooms: ["filler:{id}"], open: true }),
+    formatTable(`channels.${generator.prefix}filler`, { namespace, rooms: ["filler:{id}"], class: "live", open: true }),
     ...channels.map((channel) => formatChannel(namespace, generator, channel)),
   ].join("");
 }

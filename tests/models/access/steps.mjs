@@ -6,7 +6,7 @@ import { TIMEOUT_MS } from "./clients.mjs";
 import { SUBSCRIPTION_LIMIT } from "./config.mjs";
 import { CLIENT_EVENTS } from "./generate.mjs";
 import { Memberships } from "./model.mjs";
-import { BACKEND, grantedRooms, hasHook, mayRead, maySend, requestedRooms, validRooms } from "./rules.mjs";
+import { BACKEND, fits, grantedRooms, hasHook, mayRead, maySend, requestedRooms, validRooms } from "./rules.mjs";
 import { waitFor } from "./traffic.mjs";
 
 /** The room of sockets whose linked server forwards their live events. See docs/link.md. */
@@ -93,6 +93,7 @@ export async function refresh(scenario, client, { claims }) {
 export async function join({ node, namespace, running, traffic }, client, { room, viaServer }) {
   if (viaServer) await client.request("join", room);
   else await node.api("POST", `/rooms/${encodeURIComponent(room)}/join`, { namespace, sockets: [client.id] });
+  if (client.isOnline && !isDefined(running, room)) client.hadUndefinedRoom = true;
   const isNew = !client.memberships.has(room);
   // As in Socket.IO, a member's `socket.join` has no effect.
   if (viaServer && !isNew) return;
@@ -125,11 +126,15 @@ export async function drop({ node, server, namespace, generator }, client) {
   await waitFor("the socket is gone", async () => (await node.request("GET", `/api/v1/sockets/${client.id}`)).status === 404);
   if (generator.isLinked) await waitFor("the server's socket is gone", () => !server.of(namespace).sockets.has(client.id));
   const { rooms, fromServer } = client.memberships;
+  client.recordedRooms = rooms;
   if (generator.serverRecovers && !rooms.every((room) => fromServer.has(room))) forgetSocket(client);
 }
 
 export async function reconnect(scenario, client, { claims, refusing }) {
   const { node, running, traffic, hook } = scenario;
+  // Nothing proves what a client has missed in a room whose channel a reload has deleted.
+  const hasUndefinedRoom = client.hadUndefinedRoom || !client.recordedRooms.every((room) => isDefined(running, room));
+  if (hasUndefinedRoom && !scenario.generator.isLinked) forgetSocket(client);
   const { login, memberships, query, canRecover } = client;
   const { callCount } = hook;
   Object.assign(login, claims);
@@ -178,7 +183,11 @@ function isKeptByServer({ generator }, client) {
 }
 
 function forgetSocket(client) {
-  Object.assign(client, { isOnline: false, canRecover: false, memberships: new Memberships() });
+  Object.assign(client, { isOnline: false, canRecover: false, memberships: new Memberships(), recordedRooms: [], hadUndefinedRoom: false });
+}
+
+function isDefined({ channels }, room) {
+  return channels.some(({ pattern }) => fits({ pattern }, room));
 }
 
 function predict({ running }, { login }, request, refusing) {

@@ -16,8 +16,8 @@ export class Traffic {
   #clientEventCount = 0;
   #round = 0;
 
-  constructor({ node, namespace, clients, trace, generator: { roomClass, hasPresence, serverRecovers } }) {
-    Object.assign(this, { node, namespace, clients, trace, roomClass, hasPresence, serverRecovers });
+  constructor({ node, namespace, clients, trace, generator: { roomClass, hasPresence, isLinked, serverRecovers } }) {
+    Object.assign(this, { node, namespace, clients, trace, roomClass, hasPresence, isLinked, serverRecovers });
     this.#items = new Map(clients.map((it) => [it, { allowed: new Set(), due: new Set(), missed: new Set(), previousRooms: [] }]));
   }
 
@@ -64,14 +64,18 @@ export class Traffic {
     users.add(client.userId);
   }
 
-  /** Expects the events that a client missed in its recovered rooms. A server also replays all others. */
+  /**
+   * Expects the events that a client missed in its recovered rooms, its user's and the broadcasts. In a linked namespace,
+   * only a server replays the last two.
+   */
   expectRecovery(client, hasRecovered) {
     const { missed } = this.#items.get(client);
     for (const room of client.memberships.rooms) {
       if (this.roomClass === "recoverable" || this.serverRecovers) this.expect(client, this.eventsOf(room).filter((it) => missed.has(it)));
       this.expectArrival(client, room);
     }
-    if (this.serverRecovers && hasRecovered) this.expect(client, [...missed].filter((it) => !it.startsWith("event ")));
+    const replaysOthers = hasRecovered && (this.serverRecovers || !this.isLinked);
+    if (replaysOthers) this.expect(client, [...missed].filter((it) => !it.startsWith("event ")));
     missed.clear();
   }
 
@@ -84,10 +88,13 @@ export class Traffic {
     if (this.roomClass === "conflated") await this.#waitForDueItems();
     const marker = `marker ${++this.#round}`;
     const users = new Set(this.clients.map((it) => it.login.user).filter((user) => user && user !== loadingClient?.userId));
+    // Guests get no broadcast, so each needs a marker of its own.
+    const guests = this.clients.filter((it) => it.isOnline && !it.login.user && it !== loadingClient);
     const emits = [
       ...rooms.map((room) => this.#prepareRoomEmit(room)),
       ...[...users].map((user) => this.#prepareEmit({ user }, `message ${this.#round} to ${user}`, (it) => it.userId === user)),
-      this.#prepareEmit({ broadcast: true, except: loadingClient?.id }, marker, (it) => it !== loadingClient),
+      this.#prepareEmit({ broadcast: true, except: loadingClient?.id }, marker, (it) => it.login.user && it !== loadingClient),
+      ...guests.map((guest) => this.#prepareEmit({ room: guest.id }, `${marker} to ${guest.name}`, (it) => it === guest)),
     ];
     const { results } = await this.node.api("POST", "/emit/batch", emits.map((it) => ({ ...it, namespace: this.namespace, event: "note" })));
     assert.deepEqual(results.filter(({ error }) => error), []);

@@ -5,13 +5,13 @@ import { withTime } from "./support.mjs";
 const TIMEOUT_MS = 5000;
 const RETRY_DELAY_MS = 300;
 
-function connect({ address }, auth) {
-  return io(`http://${address}:8080`, { auth, forceNew: true, reconnection: false, transports: ["websocket"] });
+function connect({ address }, auth, namespace = "/") {
+  return io(`http://${address}:8080${namespace}`, { auth, forceNew: true, reconnection: false, transports: ["websocket"] });
 }
 
 /** Connects once as a new client. Returns `connected`, or the reason why not. */
-export async function tryLogin(machine, auth) {
-  const socket = connect(machine, auth);
+export async function tryLogin(machine, auth, namespace) {
+  const socket = connect(machine, auth, namespace);
   const outcome = await new Promise((resolve) => {
     socket.on("connect", () => resolve("connected"));
     socket.on("connect_error", (error) => resolve(error.data?.code ?? error.message));

@@ -10,6 +10,8 @@ import { execute, inParallel, sleep } from "./support.mjs";
 /** `cluster.size`. */
 export const MIN_CLUSTER_SIZE = 3;
 export const MAX_CLUSTER_SIZE = 5;
+/** A namespace without recovery, whose clients need no slot. */
+export const PLAIN_NAMESPACE = "/plain";
 const PROBE_INTERVAL_MS = 500;
 const ROUTE_INTERVAL_MS = 100;
 
@@ -133,6 +135,8 @@ export class Fleet {
       limits = { connections_per_minute_per_ip = 100000 }
       drain = { spread = "500ms" }
       recovery = { window = "10m" }
+      namespaces = [{ name = "/" }, { name = "${PLAIN_NAMESPACE}" }]
+      channels.user = { rooms = ["user:{user}"], class = "live" }
       channels.trades = { rooms = ["trades:{user}"], class = "recoverable" }
       channels.alerts = { rooms = ["alerts:{user}"], class = "recoverable" }
       channels.jobs = { rooms = ["jobs:{user}"], class = "recoverable" }

@@ -1,7 +1,7 @@
 // The long operations: slow failovers, and outages that end on either side of a node's timeouts.
 import { tryLogin } from "./direct_client.mjs";
 import * as faults from "./faults.mjs";
-import { MAX_CLUSTER_SIZE, MIN_CLUSTER_SIZE } from "./fleet.mjs";
+import { MAX_CLUSTER_SIZE, MIN_CLUSTER_SIZE, PLAIN_NAMESPACE } from "./fleet.mjs";
 import { HISTORY_KEPT } from "./outcomes.mjs";
 import { LIVE_CHANNEL, RECOVERABLE_CHANNEL, SharedRoom } from "./shared_room.mjs";
 import { inParallel, log, now, sample, sleep } from "./support.mjs";
@@ -72,7 +72,7 @@ async function prepareRemoval(room, machine) {
   };
 }
 
-/** Leaves one node without a quorum. It must stay ready, serve new clients and remove users. */
+/** Leaves one node without a quorum. It must stay ready, serve new clients without recovery, and remove users. */
 export async function loseQuorum(context) {
   const { fleet, backend, checks, random } = context;
   const [survivor, ...missing] = sample(random, fleet.machines, fleet.machines.length);
@@ -173,7 +173,7 @@ function outcomeOfQuorumOutage(fleet, startedAt) {
 }
 
 async function expectLogin(checks, machine, auth) {
-  const outcome = await tryLogin(machine, auth);
+  const outcome = await tryLogin(machine, auth, PLAIN_NAMESPACE);
   if (outcome !== "connected") checks.report(`${machine} answered a known session with ${outcome}`);
 }
 

@@ -55,8 +55,8 @@ export class Workers {
         client.record(`queued ${payload} for ${machine}`);
         emitter.to(`${WORKER_CHANNEL}:${client.name}`).emit(WORKER_CHANNEL, payload);
       }
-      // A broadcast waits for the emits before it, so each step times out at another moment.
-      emitter.emit("progress");
+      // A live broadcast waits for the emits before it, so each step times out at another moment.
+      emitter.volatile.emit("progress");
     }
     await emitter.flush();
     events.forEach((event) => (event.acceptedAt = now()));

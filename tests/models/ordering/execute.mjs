@@ -86,7 +86,9 @@ export class Execution {
     assert.equal(outcome === "refused", isLoggedOut, isLoggedOut ? "connected after a logout" : "login refused");
     assert.ok(outcome !== "recovered" || status === "offline", "recovered after a disconnect");
     assert.ok(outcome !== "recovered" || expected.missedJoins.size === 0 || this.fleet.isOlder(node), "recovered without a join");
-    const mayFail = this.fleet.hasCrashed || expected.isInDoubt || expected.hasUncertainRole(this.fleet.nodes.length > 1);
+    // An older node refuses a newer one's record, which has a position for broadcasts.
+    const isDowngraded = this.fleet.isOlder(node) && !this.fleet.setup.linked;
+    const mayFail = isDowngraded || this.fleet.hasCrashed || expected.isInDoubt || expected.hasUncertainRole(this.fleet.nodes.length > 1);
     assert.ok(outcome !== "new" || status !== "offline" || mayFail || !this.#isHeldToRules(expected), "not recovered after an outage");
     return { isRecovered: outcome === "recovered" };
   }

@@ -51,6 +51,7 @@ export const SENTINEL_ROOMS = ["end:a", "end:b", "last:end"];
 
 export const channelOf = (room) => room.split(":")[0];
 export const keyOf = (room) => room.split(":")[1];
+/** An emit without a room goes to a user, whose room the settings make live. */
 export const classOf = ({ room }) => (room ? CHANNELS[channelOf(room)] : "live");
 export const roomsOf = ({ room, also = [] }) => (room ? [room, ...also] : []);
 export const isRefused = (room) => REFUSED_ROOMS.includes(room);

@@ -43,8 +43,9 @@ export function formatConfig({ compression, presence, linked }, hookUrl, refusin
   const refused = REFUSED_ROOMS.map(channelOf);
   const granted = Object.keys(CHANNELS).filter((name) => !refused.includes(name));
   const snapshotsOf = (names) => names.map((name) => `snapshot:${name}`);
+  const subscriptions = Object.keys(CHANNELS).map((name) => `subscribe:${name}`);
   const hooks = [
-    formatHook(hookUrl, ["subscribe:*", "perform", ...snapshotsOf(granted)]),
+    formatHook(hookUrl, [...subscriptions, "perform", ...snapshotsOf(granted)]),
     formatHook(refusingHookUrl, snapshotsOf(refused)),
   ];
   return `
@@ -52,6 +53,9 @@ export function formatConfig({ compression, presence, linked }, hookUrl, refusin
     auth = { mode = "session", jwt.secret = "${JWT_SECRET}" }
     namespaces = [{ name = "/", linked = ${linked} }]
     ${linked ? "" : hooks.join("")}
+    [channels.user]
+    rooms = ["user:{user}"]
+    class = "live"
     ${channels.join("")}`;
 }
 

@@ -24,7 +24,7 @@ const CONFIG = `
   limits.events_per_minute_per_user = 0
   [channels]
   chat = { rooms = ["chat:{id}"], open = true, class = "recoverable", presence = true, presence_state = true }
-  hall = { rooms = ["hall:{id}"], open = true, presence = true, presence_state = true, presence_interval = "300ms" }
+  hall = { rooms = ["hall:{id}"], open = true, class = "live", presence = true, presence_state = true, presence_interval = "300ms" }
   quote = { rooms = ["quote:{id}"], open = true, class = "conflated" }
   online = { rooms = ["user:{user}"] }
   ${JWT_CONFIG}`;

@@ -77,6 +77,7 @@ async fn snapshot_parameters_are_matched_as_literal_strings() {
     let channel = r#"
 [channels.orders]
 rooms = ["orders:{market}"]
+class = "live"
 open = true
 params.market = { chars = "a-z$.:{}\"-" }
 snapshot.collection = "orders"

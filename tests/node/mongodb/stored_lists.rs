@@ -84,6 +84,7 @@ async fn subscribe_without_values_joins_stored_watchlist_rooms() {
     let channel = r#"
 [channels.things]
 rooms = ["thing:{on}"]
+class = "live"
 open = true
 [channels.things.stored]
 collection = "lists"

@@ -11,7 +11,7 @@ import { check, once, runChecks, until } from "../../clients/lib/check.mjs";
 import { API_KEY, BACKPLANE, startNode } from "../../clients/lib/node.mjs";
 
 process.env.TIDINGS_API_KEY = API_KEY;
-const LIVE_ONLY = 'channels.team = { rooms = ["team:{id}"], open = true }';
+const LIVE_ONLY = 'channels.team = { rooms = ["team:{id}"], class = "live", open = true }';
 const HOLD_THREAD = fileURLToPath(new URL("../../clients/hold_thread.py", import.meta.url));
 
 /** Starts an adapter whose link can be cut, with one client in the room `plan` for each name. */

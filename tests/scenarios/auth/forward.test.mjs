@@ -10,7 +10,7 @@ import { docExample } from "../../clients/lib/manual.mjs";
 import { createTempDir, spawnChild, startNode } from "../../clients/lib/node.mjs";
 import { hs256, JWT_CONFIG, nowSeconds } from "../../clients/lib/tokens.mjs";
 
-const PROJECTS = '[channels.project]\nrooms = ["project:{id}"]\nparams.id.claim = "projects"\n';
+const PROJECTS = '[channels.project]\nrooms = ["project:{id}"]\nclass = "live"\nparams.id.claim = "projects"\n';
 const FAST_RECHECK = 'recheck = "500ms"\ncache = "0s"\n';
 
 const withCookie = (cookie) => ({ extraHeaders: { cookie } });
@@ -38,7 +38,7 @@ check("Django's session cookie logs in, and its logout closes the socket", async
     return response.status;
   };
   const config = docExample("auth.md", "auth-forward").replace("http://127.0.0.1:8000", url);
-  const node = await startNode(defer, `${config}${FAST_RECHECK}[channels.staff]\nrooms = ["staff"]\nrequire.groups = "staff"`);
+  const node = await startNode(defer, `${config}${FAST_RECHECK}[channels.staff]\nrooms = ["staff"]\nclass = "live"\nrequire.groups = "staff"`);
 
   await visit("/accounts/login/");
   assert.equal(await visit("/accounts/login/", { username: "ann", password: "ann's password" }), 302);

@@ -10,6 +10,7 @@ import { check, collect, latencyLimit, once, runChecks, until } from "../../clie
 import { connectClient, createClient, reconnect, roomsOf, subscribe, takeOffline, tryLogin, userOf } from "../../clients/lib/clients.mjs";
 import { docExample } from "../../clients/lib/manual.mjs";
 import { Node, spawnChild, startCluster, startNode } from "../../clients/lib/node.mjs";
+import { waitUntilReplicated } from "../../clients/lib/replication.mjs";
 import { createKey, hs256, JWT_CONFIG, nowSeconds, SECRET, startIssuer } from "../../clients/lib/tokens.mjs";
 
 const PROJECTS = '[channels.project]\nrooms = ["project:{id}"]\nclass = "recoverable"\nparams.id.claim = "projects"\n';
@@ -310,6 +311,7 @@ check("a logout closes the user's sockets on all nodes, and outlasts a restart",
   for (const [reason] of await Promise.all(disconnects)) assert.equal(reason, "io server disconnect");
   assert.equal(await userOf(nodes[0], bystander), "bob");
   await nodes[2].restart("SIGKILL");
+  await waitUntilReplicated(nodes);
   for (const node of nodes) {
     assert.equal(await tryLogin(node, old), "!revoked_token");
     assert.equal(await tryLogin(node, hs256(ANN, { noTimestamp: true })), "!revoked_token");

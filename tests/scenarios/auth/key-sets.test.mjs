@@ -111,7 +111,7 @@ for (const [name, { source, alg = "RS256", jwk, claims, foreign, role }] of Obje
     // Keycloak publishes a key for encryption too.
     const unusable = [{ ...key.jwk, kid: "enc", use: "enc", alg: "RSA-OAEP" }, { kty: "AKP", kid: "future" }];
     const issuer = await startIssuer(defer, [...unusable, { ...key.jwk, alg, ...jwk }]);
-    const channel = `[channels.staff]\nrooms = ["staff"]\nrequire = { "${role[0]}" = "${role[1]}" }\n`;
+    const channel = `[channels.staff]\nrooms = ["staff"]\nclass = "live"\nrequire = { "${role[0]}" = "${role[1]}" }\n`;
     // With this address, the node contacts no provider.
     const env = { TIDINGS_AUTH__JWT__JWKS_URL: `${issuer.url}/keys` };
     const node = await startNode(defer, docExample("frameworks.md", `auth-${name}`) + channel, { env });

@@ -6,8 +6,8 @@ import { API_KEY, startNode } from "../../clients/lib/node.mjs";
 import { installed } from "../../clients/link/installed.mjs";
 import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 
-const CONFIG = `${JWT_CONFIG}[channels.project]\nrooms = ["project:{id}"]\nopen = true\n[[namespaces]]\nname = "/"\nlinked = true`;
-const CHAT_CONFIG = `${CONFIG}\n[channels.chat]\nrooms = ["chat"]\npresence = true\nclient_events = ["typing"]`;
+const CONFIG = `${JWT_CONFIG}[channels.project]\nrooms = ["project:{id}"]\nclass = "live"\nopen = true\n[[namespaces]]\nname = "/"\nlinked = true`;
+const CHAT_CONFIG = `${CONFIG}\n[channels.chat]\nrooms = ["chat"]\nclass = "live"\npresence = true\nclient_events = ["typing"]`;
 
 /** Starts a node and a server, whose sockets join or leave a room when their clients ask. */
 async function startLinked(defer, options, config = CONFIG) {

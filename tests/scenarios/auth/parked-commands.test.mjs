@@ -12,7 +12,7 @@ import { spawnChild, startNode } from "../../clients/lib/node.mjs";
 const HOLD_THREAD = fileURLToPath(new URL("../../clients/hold_thread.py", import.meta.url));
 const CONFIG = `auth.mode = "session"
 channels.chat = { rooms = ["chat:{id}"], open = true, class = "recoverable" }
-channels.team = { rooms = ["team:{id}"], open = true }`;
+channels.team = { rooms = ["team:{id}"], class = "live", open = true }`;
 
 check("a leave does not undo the join that follows it", async (defer) => {
   const node = await startNode(defer, CONFIG, { hasFixedPorts: true });

@@ -24,7 +24,7 @@ for (const [name, act] of Object.entries(ACTIONS)) {
       return [200, { results: events.map(({ id }) => ({ id })) }];
     });
     const config = `
-      channels.doc = { rooms = ["doc:{id}"] }
+      channels.doc = { rooms = ["doc:{id}"], class = "live" }
       hooks = [{ url = "${url}", events = ["subscribe:doc"], timeout = "20s", secret = "the secret of a hook in a test" }]`;
     const [node, other] = await startCluster(defer, 2, config, { hasFixedPorts: true });
     const [eve, exempt, elsewhere] = await Promise.all(["eve", "exempt", "elsewhere"].map(async (it) => connectClient(node, await node.session(it))));

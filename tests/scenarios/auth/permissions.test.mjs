@@ -5,6 +5,7 @@ import { check, collect, once, runChecks, until } from "../../clients/lib/check.
 import { connectClient, roomsOf, subscribe, tryLogin, userOf } from "../../clients/lib/clients.mjs";
 import { docExample } from "../../clients/lib/manual.mjs";
 import { startCluster, startNode } from "../../clients/lib/node.mjs";
+import { waitUntilReplicated } from "../../clients/lib/replication.mjs";
 import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 
 const CONFIG = JWT_CONFIG + docExample("auth.md", "auth-permissions");
@@ -49,6 +50,7 @@ check("a session's claims reach every node, survive a restart, and can be replac
   const [first, second] = await startCluster(defer, 2, CONFIG);
   const auth = await first.session("ann", { projects: ["a", "b"] });
   await second.restart("SIGKILL");
+  await waitUntilReplicated([first, second]);
   const socket = await connectClient(second, auth);
   assert.deepEqual(await subscribe(socket, "project"), ["a", "b"]);
   await first.api("POST", "/sessions", { ...auth, claims: { projects: ["b"] } });
@@ -60,7 +62,7 @@ check("a session's claims reach every node, survive a restart, and can be replac
 });
 
 check("check says who can join, and a rejection names its cause", async (defer) => {
-  const node = await startNode(defer, `${CONFIG}[channels.chat]\nrooms = ["chat:{id}", "seen:{user}:{id}"]\nopen = true`);
+  const node = await startNode(defer, `${CONFIG}[channels.chat]\nrooms = ["chat:{id}", "seen:{user}:{id}"]\nclass = "live"\nopen = true`);
   assert.match((await node.run(["check"])).stdout, /every user may join chat:\{id\}\n.*only its own user/);
   const ann = await connectClient(node, hs256({ sub: "ann", projects: ["a"] }));
   for (const [event, argument, cause] of [
@@ -95,9 +97,11 @@ check("no value from a client or a claim names another user's room", async (defe
   const channels = `
     [channels.inbox]
     rooms = ["inbox:{user}-{folder}"]
+    class = "live"
     open = true
     [channels.team]
     rooms = ["team:{user}:{team}"]
+    class = "live"
     params.team.claim = "teams"`;
   const node = await startNode(defer, JWT_CONFIG + channels);
   const ann = await connectClient(node, hs256({ sub: "ann", teams: ["x:y", "z"] }));
@@ -114,7 +118,7 @@ check("no value from a client or a claim names another user's room", async (defe
 });
 
 check("a user whose own room a channel gives to another cannot connect", async (defer) => {
-  const node = await startNode(defer, `${JWT_CONFIG}[channels.feed]\nrooms = ["user:{user}:feed"]`);
+  const node = await startNode(defer, `${JWT_CONFIG}[channels.feed]\nrooms = ["user:{user}:feed"]\nclass = "live"`);
   assert.equal(await tryLogin(node, hs256({ sub: "ann" })), "ann");
   assert.equal(await tryLogin(node, hs256({ sub: "ann:feed" })), "!invalid_user");
 });
@@ -127,10 +131,10 @@ check("the rule for user ids does not apply to generated ones", async (defer) =>
 
 check("only the channel that lists a client event can permit it", async (defer) => {
   const channels = `[channels]
-    view = { rooms = ["doc:{id}"], params.id.claim = "views" }
-    edit = { rooms = ["doc:{id}"], params.id.claim = "edits", client_events = ["change"] }
-    read = { rooms = ["note:{id}"], open = true }
-    write = { rooms = ["note:{id}"], open = true, params.id.chars = "0-9", client_events = ["change"] }`;
+    view = { rooms = ["doc:{id}"], class = "live", params.id.claim = "views" }
+    edit = { rooms = ["doc:{id}"], class = "live", params.id.claim = "edits", client_events = ["change"] }
+    read = { rooms = ["note:{id}"], class = "live", open = true }
+    write = { rooms = ["note:{id}"], class = "live", open = true, params.id.chars = "0-9", client_events = ["change"] }`;
   const node = await startNode(defer, JWT_CONFIG + channels);
   const ann = await connectClient(node, hs256({ sub: "ann", views: ["a", "b"], edits: ["b"] }));
   await subscribe(ann, "view");
@@ -167,7 +171,7 @@ check("a client event reaches the other members on every node and transport, wit
 });
 
 check("client events are limited in name, room, size and rate, and are not stored", async (defer) => {
-  const config = `limits.client_events_per_minute_per_user = 9\n${CONFIG}`.replace("presence = true", 'presence = true\nclass = "recoverable"');
+  const config = `limits.client_events_per_minute_per_user = 9\n${CONFIG}`;
   const node = await startNode(defer, config);
   const [ann, bob] = [await member(node, "ann"), await member(node, "bob")];
   await subscribe(ann, "news");
@@ -189,8 +193,8 @@ check("client events are limited in name, room, size and rate, and are not store
 
 check("doctor, check and the log warn of a room that needs two permissions", async (defer) => {
   const start = (room) => startNode(defer, `${JWT_CONFIG}[channels]
-    public = { rooms = ["${room}"], open = true }
-    notes = { rooms = ["doc:{id}:notes"], open = true, require.role = "staff" }`);
+    public = { rooms = ["${room}"], class = "live", open = true }
+    notes = { rooms = ["doc:{id}:notes"], class = "live", open = true, require.role = "staff" }`);
   const findingsOf = async (node) => (await node.run(["doctor"])).stdout.match(/^warn\w* +access .*/gim) ?? [];
   const [node, warning] = [await start("doc:public:{id}"), /nobody can subscribe to/];
   assert.match((await findingsOf(node)).join(), warning);

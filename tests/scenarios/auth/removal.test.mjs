@@ -7,6 +7,7 @@ import { check, collect, once, runChecks, until } from "../../clients/lib/check.
 import { connectClient, reconnect, roomsOf, subscribe, takeOffline, tryLogin, userOf } from "../../clients/lib/clients.mjs";
 import { serveJson } from "../../clients/lib/json-server.mjs";
 import { API_KEY, startCluster, startNode } from "../../clients/lib/node.mjs";
+import { SLOT_COUNT, sum } from "../../clients/lib/replication.mjs";
 import { installed } from "../../clients/link/installed.mjs";
 import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 
@@ -146,6 +147,8 @@ check("a removal that is made after a client's node was killed applies", async (
     const body = { room: `project:${id}`, event: "note", data: `${id} missed`, id };
     await until("the event is stored", async () => (await nodes[0].request("POST", "/api/v1/emit", body)).ok, 30_000);
   }
+  const countOwnedSlots = async (node) => (await node.api("GET", "/cluster/slots")).figures.ownedSlots;
+  await until("all slots have owners", async () => sum(await Promise.all(nodes.slice(0, 2).map(countOwnedSlots))) === SLOT_COUNT, 30_000);
   await assertRecovers(nodes[1], bystander, ["a", "b"]);
   await assertRecovers(nodes[1], socket, ["b"]);
 });

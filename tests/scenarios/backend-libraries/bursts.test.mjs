@@ -14,12 +14,12 @@ const PROGRAMS = {
   Api: [process.execPath, "--input-type=module", "-e", `
     import { Api } from "@tidings/emitter/api";
     const api = new Api();
-    console.log((await Promise.all(Array.from({ length: 10_000 }, (_, user) => api.emit({ user, event: "note" })))).length);`],
+    console.log((await Promise.all(Array.from({ length: 10_000 }, () => api.emit({ room: "a", event: "note" })))).length);`],
   AsyncApi: [PYTHON, "-c", `
 import asyncio, tidings
 async def main():
     async with tidings.AsyncApi() as api:
-        print(len(await asyncio.gather(*(api.emit({"user": user, "event": "note"}) for user in range(10_000)))))
+        print(len(await asyncio.gather(*(api.emit({"room": "a", "event": "note"}) for _ in range(10_000)))))
 asyncio.run(main())`],
 };
 

@@ -13,6 +13,7 @@ const config = `
   ${CONFIG}
   [channels.live]
   rooms = ["live:{id}"]
+  class = "live"
   open = true`;
 const nodes = await startCluster(atExit, 3, config, { hasFixedPorts: true });
 await waitUntilSettled(nodes);

@@ -9,7 +9,7 @@ import { API_BACKENDS, library } from "./backends.mjs";
 for (const backend of API_BACKENDS) {
   check(`${backend.name}: occupied rooms are listed in pages, and states are read`, async (defer) => {
     const hook = await new Backend().start(defer);
-    const own = await startNode(defer, `${hook.config}channels.doc = { rooms = ["doc:{id}"], open = true, presence = true, presence_state = true }`);
+    const own = await startNode(defer, `${hook.config}channels.doc = { rooms = ["doc:{id}"], class = "live", open = true, presence = true, presence_state = true }`);
     const [ownApi, socket] = [backend.api(own.privateUrl), await connectClient(own, await own.session("ann"))];
     await socket.emitWithAck("subscribe:doc", { ids: ["a", "b"] });
     await socket.emitWithAck("presence:set", { room: "doc:a", state: { status: "away" } });

@@ -48,7 +48,7 @@ check("only a hook that opts in gets the sender's current claims and rooms", asy
   });
   /** @param {string} event */
   const hook = (event) => `[[hooks]]\nurl = "${url}/${event}"\nevents = ["${event}"]\nsecret = "the secret of a hook in a test"\n`;
-  const node = await startNode(defer, `${JWT_CONFIG}[channels.chat]\nrooms = ["chat"]\n${hook("plain")}${hook("say")}include_sender = true`);
+  const node = await startNode(defer, `${JWT_CONFIG}[channels.chat]\nrooms = ["chat"]\nclass = "live"\n${hook("plain")}${hook("say")}include_sender = true`);
   const socket = await connectClient(node, hs256({ sub: "ann" }));
   const claims = { sub: "ann", role: "editor" };
   await subscribe(socket, "chat");

@@ -13,7 +13,7 @@ import { RawWebSocket } from "../../clients/lib/raw-websocket.mjs";
 const CONFIG = `
 auth.mode = "none"
 engine.per_message_deflate = true
-channels.live = { rooms = ["live:{id}"], open = true }
+channels.live = { rooms = ["live:{id}"], class = "live", open = true }
 channels.conflated = { rooms = ["conflated:{id}"], open = true, class = "conflated", interval = "10ms" }
 channels.recoverable = { rooms = ["recoverable:{id}"], open = true, class = "recoverable", history = true }
 `;

@@ -12,8 +12,8 @@ const TIMEOUT_MS = 30_000;
 const CONFIG = `
   [channels]
   chat = { rooms = ["chat:{id}"], open = true, class = "recoverable", presence = true, presence_state = true }
-  hall = { rooms = ["hall:{id}"], open = true, presence = true, presence_state = true, presence_interval = "500ms" }
-  plain = { rooms = ["plain:{id}"], open = true, presence = true }
+  hall = { rooms = ["hall:{id}"], open = true, class = "live", presence = true, presence_state = true, presence_interval = "500ms" }
+  plain = { rooms = ["plain:{id}"], open = true, class = "live", presence = true }
   ${JWT_CONFIG}`;
 const AWAY = { status: "away" };
 

@@ -24,10 +24,10 @@ chat = { rooms = ["chat:{id}"], open = true, class = "recoverable", history = tr
 short = { rooms = ["short:{id}"], open = true, class = "recoverable", history = true, max_entries = 3 }
 inbox = { rooms = ["inbox:{user}"], class = "recoverable", history = true }
 plain = { rooms = ["plain:{id}"], open = true, class = "recoverable" }
-live = { rooms = ["live:{id}"], open = true }
+live = { rooms = ["live:{id}"], open = true, class = "live" }
 price = { rooms = ["price:{id}"], open = true, class = "conflated" }
-lobby = { rooms = ["lobby:{id}"], open = true, presence = true }
-team = { rooms = ["team:{id}"], params.id.claim = "teams" }`;
+lobby = { rooms = ["lobby:{id}"], open = true, class = "live", presence = true }
+team = { rooms = ["team:{id}"], class = "live", params.id.claim = "teams" }`;
 const node = await startNode(atExit, CONFIG);
 
 function open(defer, sub, options, { url } = node) {
@@ -488,7 +488,20 @@ check("emits made offline follow the subscriptions, in order", async (defer) => 
   await waitForEqual(() => said, [[1, true], [2, true]]);
 });
 
-check("an event to a user has Socket.IO's arguments", async (defer) => {
+check("an event to a user is recovered, names its room, and reaches no subscription", async (defer) => {
+  const client = open(defer, "af");
+  const [notes, chat] = [collect(client.socket, "note"), watch(client, "chat", { id: "af" })];
+  await chat.next("ready");
+  await emit("user:af", 1);
+  await waitForEqual(() => notes.length, 1);
+  await takeOffline(node, client.socket);
+  await emit("user:af", 2);
+  client.socket.connect();
+  await waitForEqual(() => notes.map(([data, { $rooms }]) => [data, $rooms]), [[1, ["user:af"]], [2, ["user:af"]]]);
+  await chat.next();
+});
+
+check("a question to a user has Socket.IO's arguments", async (defer) => {
   const client = open(defer, "y");
   client.socket.on("confirm", (data, reply) => reply(data + 1));
   await waitForEqual(() => client.status, "live");

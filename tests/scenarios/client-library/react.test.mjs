@@ -46,8 +46,8 @@ const node = await startNode(atExit, `http.origins = ["${site.url}"]\n${JWT_CONF
 const chatNode = await startNode(
   atExit,
   `http.origins = ["${site.url}"]\nchannels.chat = { rooms = ["chat:{id}"], open = true, class = "recoverable", history = true }
-channels.lobby = { rooms = ["lobby"], presence = true, presence_state = true, presence_claims = ["mood"] }
-channels.hall = { rooms = ["hall"], presence = true, presence_claims = ["mood"], presence_interval = "200ms" }
+channels.lobby = { rooms = ["lobby"], class = "live", presence = true, presence_state = true, presence_claims = ["mood"] }
+channels.hall = { rooms = ["hall"], class = "live", presence = true, presence_claims = ["mood"], presence_interval = "200ms" }
 ${JWT_CONFIG}`,
 );
 const balancer = await startBalancer(node);

@@ -98,7 +98,7 @@ check("settings, permissions, hooks and except apply", async (defer) => {
   for (const history of [{ last: -1 }, { last: "5" }, { after: "nonsense" }, { after: 5 }, { all: true, last: 1 }]) {
     assert.deepEqual(await catchUp(node, "chat:a", history), [[], "invalid_params"]);
   }
-  const { stderr } = await new Node(defer, '[channels.a]\nrooms = ["a"]\nhistory = true').run(["check"]);
+  const { stderr } = await new Node(defer, '[channels.a]\nrooms = ["a"]\nclass = "live"\nhistory = true').run(["check"]);
   assert.match(stderr, /history = true: needs class/);
   assert.match((await node.run(["check"])).stdout, /up to 1000 earlier events of the last 1h; automatic recovery ends at recovery.window/);
 });
@@ -175,7 +175,8 @@ check("replays have a rate limit of their own", async (defer) => {
 });
 
 check("withRooms names only the socket's own rooms, and recovery: false adds no offset", async (defer) => {
-  const node = await startNode(defer, `${CONFIG}[channels.quote]\nrooms = ["quote:{id}"]\nopen = true\nclass = "conflated"\ninterval = "10ms"`);
+  const news = '[channels.news]\nrooms = ["news:{id}"]\nopen = true\nclass = "live"\n';
+  const node = await startNode(defer, `${CONFIG}${news}[channels.quote]\nrooms = ["quote:{id}"]\nopen = true\nclass = "conflated"\ninterval = "10ms"`);
   await node.emit("chat:a", 0);
   const socket = await connect(node, "ann", { withRooms: true, recovery: false }, { transports: ["polling"] });
   assert.deepEqual((await socket.join("chat:a", { all: true })).rooms, ["chat:a"]);
@@ -186,9 +187,10 @@ check("withRooms names only the socket's own rooms, and recovery: false adds no 
   const via = (room) => ({ $rooms: [room] });
   assert.deepEqual(socket.calls, [[0, via("chat:a")], [0, via("chat:a")], [1, via("quote:a")], [2, via("user:ann")], [3]]);
   const batched = await connect(node, "bob", { withRooms: true });
-  await fill(node, "user:bob", range(0, 200));
+  await batched.join("news:a");
+  await fill(node, "news:a", range(0, 200));
   await until("the batch", () => batched.calls.length === 200);
-  assert.deepEqual(batched.calls, range(0, 200).map((value) => [value, via("user:bob")]));
+  assert.deepEqual(batched.calls, range(0, 200).map((value) => [value, via("news:a")]));
 });
 
 check("clients with withRooms share a conflated value", async (defer) => {

@@ -93,7 +93,7 @@ check("a rejoin hides no event that was lost with a dead connection", async (def
 });
 
 check("`except` applies to the members at the time of the emit", async (defer) => {
-  const node = await startNode(defer, CHAT);
+  const node = await startNode(defer, `${CHAT}\n[channels.guessers]\nrooms = ["guessers"]\nclass = "live"`);
   const ann = await Member.start(defer, node, "game");
   const nextMillisecond = (now = Date.now()) => until("the clock moves", () => Date.now() > now + 5);
   ann.tap.hold();

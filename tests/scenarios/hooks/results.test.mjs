@@ -30,7 +30,7 @@ async function startHook(defer, event) {
   const hook = { respond: withResult({}) };
   const url = await serveJson(defer, (_, body) => hook.respond(JSON.parse(body).events[0].id));
   hook.node = await startNode(defer, `
-    channels.doc = { rooms = ["doc:{id}"], open = true }
+    channels.doc = { rooms = ["doc:{id}"], class = "live", open = true }
     hooks = [{ url = "${url}", events = ["${event}"], secret = "the secret of a hook in a test" }]`);
   hook.auth = await hook.node.session("ann");
   return hook;

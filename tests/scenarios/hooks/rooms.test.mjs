@@ -14,14 +14,14 @@ const CHANNELS = `
   [channels]
   chat = { rooms = ["chat:{id}"], open = true, class = "recoverable", presence = true }
   quote = { rooms = ["quote:{id}"], guests = true, class = "conflated" }
-  online = { rooms = ["user:{user}"] }
+  online = { rooms = ["user:{user}"], class = "live" }
   ${JWT_CONFIG}`;
 const CHAT_EVENTS = ROOM_EVENTS.map((it) => it.replace("*", "chat"));
 const pairOf = (channel) => [`room-occupied:${channel}`, `room-empty:${channel}`];
 
-async function start(defer, size, events) {
+async function start(defer, size, events, channels = CHANNELS) {
   const backend = await new Backend().start(defer, events);
-  const nodes = await startCluster(defer, size, backend.config + CHANNELS, { hasFixedPorts: true });
+  const nodes = await startCluster(defer, size, backend.config + channels, { hasFixedPorts: true });
   if (size > 1) await waitUntilSettled(nodes);
   const waitFor = (line) => until(() => `${line} is among ${backend.lines}`, () => backend.lines.includes(line), TIMEOUT_MS);
   return { backend, nodes, waitFor };
@@ -107,7 +107,9 @@ check("a reporter that stops right after a delayed report leaves nothing to repe
 });
 
 check("peers report the end of a socket that they never saw, if its node dies after their return", async (defer) => {
-  const { backend, nodes: [first, ...others], waitFor } = await start(defer, 3, ["connect", "disconnect"]);
+  // With a recoverable channel, a connect would need a quorum.
+  const channels = CHANNELS.replace('"recoverable"', '"live"');
+  const { backend, nodes: [first, ...others], waitFor } = await start(defer, 3, ["connect", "disconnect"], channels);
   for (const node of others) await node.stop();
   const ann = await connectClient(first, hs256({ sub: "ann" }));
   await waitFor("connect ann");
@@ -201,7 +203,7 @@ check("an end that has waited for a quorum is reported by nodes that never saw t
 
 check("settings that would miss reports are refused", async (defer) => {
   const hookOf = (path, events) => `{ url = "http://127.0.0.1/${path}", events = ${JSON.stringify(events)}, secret = "the secret of a hook in a test" }`;
-  const channels = CHANNELS.replace("[channels]", '[channels]\ninbox.rooms = ["user:{user}"]');
+  const channels = CHANNELS.replace("[channels]", '[channels]\ninbox.rooms = ["user:{user}"]\ninbox.class = "live"');
   for (const [lists, message] of [
     [[["room-occupied:quote"]], /needs "room-empty:quote" in the same hook/],
     [[pairOf("quotes")], /names no channel/],

@@ -27,8 +27,8 @@ export async function startNodes(defer, { size = 3, gracePeriod = "10m", homeGra
     cluster = { require_quorum = ${requiresQuorum}, grace_period = "${gracePeriod}" }
     drain = { spread = "8s", deadline = "60s" }
     [channels]
-    live = { rooms = ["live:{id}"], open = true }
-    team = { rooms = ["team:{id}"], params.id.claim = "teams" }
+    live = { rooms = ["live:{id}"], class = "live", open = true }
+    team = { rooms = ["team:{id}"], class = "live", params.id.claim = "teams" }
     chat = { rooms = ["chat:{id}"], open = true, class = "recoverable", history = true, window = "10m" }
     portfolio = { rooms = ["portfolio:{user}"], class = "recoverable" }
     trades = { rooms = ["trades:{user}"], class = "recoverable" }

@@ -71,6 +71,8 @@ check("cut off, and accepting events that it may lose", async (defer) => {
   const [node] = await startCluster(defer, 3, config, { hasFixedPorts: true });
   cutOff(node);
   await waitUntil("the node accepts events", async () => (await node.api("POST", "/emit", EMIT.emit).catch(() => ({}))).kept === false);
+  // A client cannot connect before the slots of its user and of the broadcasts are open.
+  await waitUntil("the node owns all slots", async () => (await node.api("GET", "/cluster/slots")).figures.ownedSlots === 256);
   const [sender] = await connectUsers(node, "bob");
   assert.equal(await perform(sender, EMIT), "unavailable");
 });

@@ -50,8 +50,8 @@ const caller = (node) => async (status, request, body, headers) => {
 /** @param {Node} node */
 async function callEmitRoutes(node) {
   const call = caller(node);
-  const [live, logged] = ["user:ann", "trades:ann"].map((room) => ({ room, event: "note", data: 1 }));
-  const asked = { ...live, event: "asked", ack: { timeoutMs: 10_000 } };
+  const [live, logged] = ["lobby", "trades:ann"].map((room) => ({ room, event: "note", data: 1 }));
+  const asked = { user: "ann", event: "asked", data: 1, ack: { timeoutMs: 10_000 } };
   await call(202, "POST /api/v1/emit", live);
   assert.ok((await call(202, "POST /api/v1/emit", logged)).offset);
   await call(200, "POST /api/v1/emit", asked);
@@ -155,7 +155,7 @@ check("a single node responds as described", () => callRoutes(single, single));
 
 check("occupied rooms and states are as described", async (defer) => {
   const node = await startNode(defer, `${(await new Backend().start(defer)).config}
-    channels.chat = { rooms = ["chat"], presence = true, presence_state = true }`);
+    channels.chat = { rooms = ["chat"], class = "live", presence = true, presence_state = true }`);
   const [call, socket] = [caller(node), await connectClient(node, await node.session("ann"))];
   await subscribe(socket, "chat");
   await socket.emitWithAck("presence:set", { room: "chat", state: { status: "away" } });
@@ -169,7 +169,7 @@ check("a cluster responds as described, also about a peer that differs or hangs"
   const call = caller(node);
   const untilSomePeer = (what, matches) => until(what, async () => (await call(200, "GET /api/v1/cluster")).peers.some(matches), 30_000);
   await callRoutes(node, peer);
-  appendFileSync(join(peer.home, "tidings.toml"), '[channels.chat]\nrooms = ["chat:{id}"]\nopen = true\n');
+  appendFileSync(join(peer.home, "tidings.toml"), '[channels.chat]\nrooms = ["chat:{id}"]\nclass = "live"\nopen = true\n');
   await peer.run(["reload"]);
   await untilSomePeer("the channels differ", (it) => it.differingChannels?.length);
 

@@ -139,7 +139,9 @@ async function callWithAbsentHome(calls, { called, home, third }) {
   const { promise: homeReturned, resolve } = Promise.withResolvers();
   await calls.send("while it is away", wave, { homeReturned }).answered;
   repair();
-  await waitUntil("a later event arrives", () => called.emit("user:witness", "back").then(() => witness.notes.length > 0));
+  // Volatile, because the loss of a live event would disconnect the witness.
+  const marker = { user: "witness", event: "note", data: "back", volatile: true };
+  await waitUntil("a later event arrives", () => called.api("POST", "/emit", marker).then(() => witness.notes.length > 0));
   resolve();
   await wave.judged;
 }

@@ -21,7 +21,7 @@ const ROOMS_FOR_ALL_OWNERS = 8;
 const TARGETS = {
   "a live room": { channels: ["live"], address: (id) => ({ room: `live:${id}` }) },
   "a recoverable room": { channels: ["chat"], address: (id) => ({ room: `chat:${id}` }), isRecoverable: true },
-  "a user": { channels: [], address: (id) => ({ user: id }) },
+  "a user": { channels: [], address: (id) => ({ user: id }), isRecoverable: true },
 };
 
 function expectDelivery(user, event, isRecoverable) {
@@ -159,7 +159,7 @@ export const CLIENT_ROWS = {
   // A stream of one line looks like a single emit.
   emitStream: emitRows(200),
   quote: [tradingRow("watchlist:quote", { channel: "watchlist" })],
-  userQuote: [tradingRow("watchlist:quote", {})],
+  userQuote: [tradingRow("watchlist:quote", { isRecoverable: true })],
   portfolio: [tradingRow("portfolio:updated", { channel: "portfolio", isRecoverable: true })],
   tradeExecuted: [tradingRow("trade:executed", { channel: "trades", isRecoverable: true })],
   tradeFailed: [tradingRow("trade:failed", { channel: "trades", isRecoverable: true })],

@@ -78,9 +78,10 @@ export class User {
     return true;
   }
 
-  /** Emits a note to the user's room with this prefix. */
+  /** Emits a note to the user's room with this prefix. Without one, emits a live note to `socket`. */
   emit(prefix, data) {
-    return this.api("POST", "/emit", { room: `${prefix}:${this.id}`, event: "note", data, id: `${this.id} ${prefix} ${data}` });
+    const room = prefix ? `${prefix}:${this.id}` : this.socketId;
+    return this.api("POST", "/emit", { room, event: "note", data, id: `${room} ${data}` });
   }
 
   get notes() {
@@ -107,7 +108,7 @@ export class User {
   async receivesFrom(prefix, { mayReconnect = false } = {}) {
     await this.emit(prefix, "probe");
     // The marker cannot overtake the probe: both are live, or both rooms share a slot.
-    await this.emit(prefix === "chat" ? "trades" : "user", "marker");
+    await this.emit(prefix === "chat" ? "trades" : undefined, "marker");
     const hasMarker = () => this.notes.includes("marker");
     if (!mayReconnect) await this.waitFor("the marker arrives", hasMarker);
     else if (!(await this.recoversUntil("the marker arrives", hasMarker))) return undefined;
@@ -115,7 +116,7 @@ export class User {
   }
 
   async assertDisconnected() {
-    await this.emit("user", "probe");
+    await this.emit(undefined, "probe");
     await this.waitFor("the client is disconnected", () => this.socket.disconnected || this.notes.includes("probe"));
     assert.deepEqual(this.notes, [], "the client is still connected, and got a later event");
   }

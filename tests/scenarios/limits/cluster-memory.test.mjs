@@ -10,8 +10,9 @@ const LIST_LENGTH = 100;
 const CONFIG = `auth.mode = "none"
 limits.subscriptions_per_user = 0
 channels.plain.rooms = ["plain:{id}"]
+channels.plain.class = "live"
 channels.plain.open = true
-channels.lobby = { rooms = ["lobby:{id}"], open = true, presence = true }`;
+channels.lobby = { rooms = ["lobby:{id}"], class = "live", open = true, presence = true }`;
 
 for (const [channel, bytesPerRoom] of [["plain", 26], ["lobby", 26 + 320]]) {
   check(`a peer's rooms of the channel ${channel}`, async (defer) => {

@@ -9,7 +9,7 @@ import { docExample } from "../../clients/lib/manual.mjs";
 import { API_KEY, startNode } from "../../clients/lib/node.mjs";
 import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 
-const CHAT = `[channels.chat]\nrooms = ["chat"]\nguests = true\n`;
+const CHAT = `[channels.chat]\nrooms = ["chat"]\nclass = "live"\nguests = true\n`;
 
 /** @param {string | undefined} limit */
 const perAddress = (limit) => ({ env: { TIDINGS_LIMITS__CONNECTIONS_PER_MINUTE_PER_IP: limit } });

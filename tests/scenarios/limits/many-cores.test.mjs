@@ -9,7 +9,7 @@ import { buildCoresLibrary } from "../../clients/lib/cores.mjs";
 import { startNode } from "../../clients/lib/node.mjs";
 
 const env = { LD_PRELOAD: buildCoresLibrary(64), TIDINGS_NODE__SHARDS: undefined };
-const OPEN = 'auth.mode = "none"\nchannels.chat.rooms = ["chat:{id}"]\nchannels.chat.open = true\n';
+const OPEN = 'auth.mode = "none"\nchannels.chat.rooms = ["chat:{id}"]\nchannels.chat.class = "live"\nchannels.chat.open = true\n';
 
 const shardsOf = async (node) => (await (await node.request("GET", "/api/health/detailed")).json()).shards;
 const connectMany = (node, count) => Promise.all(Array.from({ length: count }, () => connectClient(node, {})));

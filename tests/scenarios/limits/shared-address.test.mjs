@@ -10,7 +10,7 @@ import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 
 const FLOOD_LIMIT = 500;
 const AUTO = { env: { TIDINGS_LIMITS__CONNECTIONS_PER_MINUTE_PER_IP: "auto" } };
-const GUESTS = `[channels.chat]\nrooms = ["chat"]\nguests = true\n`;
+const GUESTS = `[channels.chat]\nrooms = ["chat"]\nclass = "live"\nguests = true\n`;
 const TRANSPORTS = ["websocket", "polling", "sse"];
 
 const concurrently = (length, action) => Promise.all(Array.from({ length }, (_, index) => action(index)));

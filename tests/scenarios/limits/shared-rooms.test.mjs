@@ -6,7 +6,7 @@ import { connectClient, roomsOf, subscribe } from "../../clients/lib/clients.mjs
 import { startCluster } from "../../clients/lib/node.mjs";
 import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 
-const CONFIG = `log.level = "info,tidings_dataplane::limits=trace"\n${JWT_CONFIG}[channels.price]\nrooms = ["price:{id}"]\nopen = true\n`;
+const CONFIG = `log.level = "info,tidings_dataplane::limits=trace"\n${JWT_CONFIG}[channels.price]\nrooms = ["price:{id}"]\nclass = "live"\nopen = true\n`;
 
 const range = (start, end) => Array.from({ length: end - start }, (_, index) => String(start + index));
 

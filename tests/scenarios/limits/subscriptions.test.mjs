@@ -13,6 +13,7 @@ open = true
 class = "recoverable"
 [channels.price]
 rooms = ["price:{id}"]
+class = "live"
 open = true
 client_events = ["typing"]`;
 

@@ -19,6 +19,7 @@ check("a promoted user gets the stored list at once, even an empty one", async (
     auth.forward.url = "${url}"
     [channels.depth]
     rooms = ["depth:{symbol}"]
+    class = "live"
     open = true
     require = { plan = "pro" }
     stored = { collection = "lists", filter = ["owner={user}"], field = "symbols" }`);

@@ -10,6 +10,7 @@ import { installed } from "../../clients/link/installed.mjs";
 
 const DEFAULT_LIMITS = { hasFixedPorts: true, env: { TIDINGS_LIMITS__CONNECTIONS_PER_MINUTE_PER_IP: undefined } };
 const GUESTS = `[channels.lobby]\nrooms = ["lobby"]\nclass = "recoverable"\nguests = true\n`;
+const LIVE_ONLY = `[channels.live]\nrooms = ["live"]\nclass = "live"\n`;
 const LINKED = `[[namespaces]]\nname = "/"\nlinked = true\n`;
 
 const askRecovery = (socket) => socket.emitWithAck("tidings:recovery");
@@ -37,7 +38,7 @@ check("tidings:recovery agrees with the CONNECT reply, for users and guests", as
 });
 
 check("tidings:recovery gives the pid of a linked server that recovers by itself", async (defer) => {
-  const node = await startNode(defer, `${JWT_CONFIG}[channels.live]\nrooms = ["live"]\n${LINKED}`);
+  const node = await startNode(defer, `${JWT_CONFIG}${LIVE_ONLY}${LINKED}`);
   const io = await linkServer(defer, node, { connectionStateRecovery: {} });
   const socket = await connectClient(node, hs256({ sub: "ann" }));
   assert.deepEqual(await askRecovery(socket), { ok: true, recovered: false, pid: socket._pid });
@@ -111,7 +112,8 @@ check("the address's limit holds without a restart, for guests, and for one user
 
 for (const signal of ["SIGTERM", "SIGKILL"]) {
   check(`sessions pass their address's limit after a peer's ${signal}`, async (defer) => {
-    const [node, peer] = await startCluster(defer, 3, "", DEFAULT_LIMITS);
+    // With a recoverable channel, a connect would also depend on the failover of the peer's slots.
+    const [node, peer] = await startCluster(defer, 3, LIVE_ONLY, DEFAULT_LIMITS);
     await peer.stop(signal);
     await until("the peer is gone", async () => (await node.metrics()).match(/^tidings_cluster_peer_alive\{.*\} 1$/gm).length === 1, 30_000);
     assert.equal(await countAdmitted(node, (user) => node.session(user)), 15);

@@ -69,8 +69,8 @@ check("the reply to tidings:recovery is not compressed", async (defer) => {
   let url = `${node.url}/socket.io/?EIO=4&transport=polling`;
   url += `&sid=${JSON.parse((await (await fetch(url)).text()).slice(1)).sid}`;
   await fetch(url, { method: "POST", body: `40${JSON.stringify(hs256({ sub: "ann" }))}` });
-  const { pid } = JSON.parse((await (await fetch(url)).text()).slice(2));
-  await node.api("POST", "/emit", { user: "ann", event: "note", data: pid.repeat(200) });
+  const { pid, sid } = JSON.parse((await (await fetch(url)).text()).slice(2));
+  await node.emit(sid, pid.repeat(200));
   await fetch(url, { method: "POST", body: '421["tidings:recovery"]' });
   const response = await new Promise((resolve) => get(url, { headers: { "accept-encoding": "gzip" } }, resolve));
   const body = await buffer(response);

@@ -18,6 +18,7 @@ const hookUrl = await serveJson(atExit, (_, body) => {
 const CONFIG = `${JWT_CONFIG}
 [channels.chat]
 rooms = ["chat:{id}"]
+class = "live"
 open = true
 [channels.project]
 rooms = ["project:{id}"]
@@ -29,6 +30,7 @@ open = true
 class = "conflated"
 [channels.shop]
 rooms = ["shop:{id}"]
+class = "live"
 open = true
 [[hooks]]
 url = "${hookUrl}"

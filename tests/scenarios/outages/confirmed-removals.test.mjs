@@ -8,20 +8,15 @@ import { check, once, runChecks, until } from "../../clients/lib/check.mjs";
 import { roomsOf } from "../../clients/lib/clients.mjs";
 import { API_KEY, spawnChild } from "../../clients/lib/node.mjs";
 import { cutOff, eraseDisk, openPort } from "../http-api/cluster.mjs";
-import { connectMember, emitNote, startChat, startNodes, TIMEOUT_MS, waitForDeadPeers } from "./support.mjs";
+import { connectMember, emitNote, emitUntil, startChat, startNodes, TIMEOUT_MS, waitForDeadPeers } from "./support.mjs";
 
 process.env.TIDINGS_API_KEY = API_KEY;
-const LIVE_CHANNEL = 'channels.team = { rooms = ["team:{id}"], open = true }';
+const LIVE_CHANNEL = 'channels.team = { rooms = ["team:{id}"], class = "live", open = true }';
 const HOLD_THREAD = fileURLToPath(new URL("../../clients/hold_thread.py", import.meta.url));
 
 async function pauseUntilDead(paused, others) {
   paused.child.kill("SIGSTOP");
   for (const node of others) await waitForDeadPeers(node, 1);
-}
-
-/** Emits a live note until `hasArrived`, because a node's first events after an outage can be lost. */
-function emitUntil(node, room, data, hasArrived) {
-  return until(`${data} arrives`, () => node.emit(room, data).then(hasArrived), TIMEOUT_MS, 200);
 }
 
 /** Makes a node's disk seem to hang. Its probe of the disk hangs on a FIFO, or the node would restart itself. */
@@ -116,7 +111,7 @@ check("unconfirmed calls at a cut-off node do not undo later ones when it return
     }
     await waitForDeadPeers(called, 2);
   }
-  await called.emit("user:eve", "held");
+  await called.emit(eve.id, "held");
   repair();
   await until("the held frames have arrived", () => eve.notes.includes("held"), TIMEOUT_MS);
   assert.deepEqual([await roomsOf(node, ann), await roomsOf(node, eve)], [["team:a", "team:b"], []]);

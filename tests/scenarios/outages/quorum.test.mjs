@@ -1,11 +1,16 @@
 // What a node does while it lacks a quorum. The simulation and the chaos test cover the end of the wait.
 // needs: nodes=3
 import assert from "node:assert/strict";
+import { idInSlot } from "../../clients/lib/age.mjs";
 import { check, runChecks, sleep, until } from "../../clients/lib/check.mjs";
 import { tryLogin } from "../../clients/lib/clients.mjs";
+import { waitUntilReplicated } from "../../clients/lib/replication.mjs";
 import { connectMember, emitNote, startChat, TIMEOUT_MS, waitForDeadPeers } from "./support.mjs";
 
 const ROOMS = [..."abcdefghijkl"].map((id) => `chat:${id}`);
+
+/** Tries a login in a namespace without recovery, which needs no slot. */
+const tryPlainLogin = (node, auth) => tryLogin({ url: `${node.url}/plain`, defer: node.defer, api: node.api.bind(node) }, auth);
 
 check("the first node back is not ready until it sees a quorum, and its clients recover", async (defer) => {
   const nodes = await startChat(defer);
@@ -26,15 +31,18 @@ check("the first node back is not ready until it sees a quorum, and its clients 
 
 check("a survivor stays ready, resets no history, and keeps the order of retried batches", async (defer) => {
   const [node, ...paused] = await startChat(defer);
+  await waitUntilReplicated([node, ...paused]);
   const ann = await connectMember(node, "ann", ...ROOMS);
-  const bob = await node.session("bob");
+  const { slots } = await node.api("GET", "/cluster/slots");
+  const bob = await node.session(idInSlot(slots.findLast(({ owned }) => !owned).slot, "bob"));
   await Promise.all(paused.map((it) => it.pause()));
   await waitForDeadPeers(node, 2);
-  assert.equal(await tryLogin(node, bob), "bob");
+  assert.deepEqual(await Promise.all([tryPlainLogin(node, bob), tryLogin(node, bob)]), [bob.userId, "!unavailable"]);
 
   // The live events delay the later steps, which therefore time out later.
   const sendSteps = async (room) => {
-    let emits = [1, 2, 3].flatMap((step) => [{ room, event: "note", data: [room, step], id: `${room} ${step}` }, { broadcast: true, event: "tick" }]);
+    const tick = { broadcast: true, event: "tick", volatile: true };
+    let emits = [1, 2, 3].flatMap((step) => [{ room, event: "note", data: [room, step], id: `${room} ${step}` }, tick]);
     while (emits.length > 0) {
       const { results } = await node.api("POST", "/emit/batch", emits);
       emits = emits.filter((_, index) => results[index].error);
@@ -65,7 +73,7 @@ check("nodes that are no quorum of the roster do not call a session invalid", as
   await node.stop();
   await Promise.all(stale.map(async (it) => (await it.start()).waitUntilReady()));
   await stale[1].waitForPeers(1);
-  assert.deepEqual([await tryLogin(stale[1], unknown), await tryLogin(stale[1], known)], ["!unavailable", "bob"]);
+  assert.deepEqual([await tryPlainLogin(stale[1], unknown), await tryPlainLogin(stale[1], known)], ["!unavailable", "bob"]);
 });
 
 await runChecks();

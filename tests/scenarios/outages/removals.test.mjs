@@ -2,11 +2,12 @@
 // needs: namespaces, preload, nodes=3
 import assert from "node:assert/strict";
 import { renameSync, writeFileSync } from "node:fs";
+import { idInSlot } from "../../clients/lib/age.mjs";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { roomsOf, subscribe } from "../../clients/lib/clients.mjs";
 import { createTempDir } from "../../clients/lib/node.mjs";
 import { findTool } from "../../clients/lib/tools.mjs";
-import { connectMember, emitNote, startChat, TIMEOUT_MS, waitForDeadPeers } from "./support.mjs";
+import { BROADCAST_SLOT, connectMember, emitNote, emitUntil, startChat, TIMEOUT_MS, waitForDeadPeers, withBroadcastOwnerFirst } from "./support.mjs";
 
 const ROOMS = ["chat:a", "chat:b", "chat:c", "team:a", "score:a"];
 const waitForNote = (socket, data) => until(`${data} arrives`, () => socket.notes.includes(data), TIMEOUT_MS);
@@ -27,6 +28,7 @@ for (const gracePeriod of ["0s", "60s"]) {
 
     paused.child.kill("SIGCONT");
     for (const room of ROOMS.filter((it) => it !== "team:a" || gracePeriod !== "0s")) await waitForNote(ann, `secret of ${room}`);
+    await until("the live event or a reconnect", () => ann.notes.includes("secret of team:a") || ann.recoveries.length > 0, TIMEOUT_MS);
     await until("the clients are told", () => eve.connected && new Set(eve.lostRooms).size === ROOMS.length && !banned.active, TIMEOUT_MS);
     assert.deepEqual(await roomsOf(paused, invited), ["chat:a"]);
     await subscribe(eve, "chat", { id: "a" });
@@ -63,8 +65,7 @@ for (const gracePeriod of ["0s", "60s"]) {
 
     paused.child.kill("SIGCONT");
     for (const [index, node] of [a, b].entries()) {
-      const emitMarker = () => node.api("POST", "/emit", { room: "user:witness", event: "note", data: index });
-      await until("the held frames have arrived", () => emitMarker().then(() => sockets.witness.notes.includes(index)), TIMEOUT_MS, 200);
+      await emitUntil(node, "user:witness", index, () => sockets.witness.notes.includes(index));
     }
     await emitNote(a, "chat:a", "last");
     for (const user of members) await waitForNote(sockets[user], "last");
@@ -73,12 +74,14 @@ for (const gracePeriod of ["0s", "60s"]) {
 }
 
 check("without a quorum, a removal is applied and stored, and names the missing voters", async (defer) => {
-  const [node, ...paused] = await startChat(defer, { gracePeriod: "0s" });
-  const [near, far, other] = await Promise.all([[node, "eve"], [paused[0], "eve"], [paused[1], "bob"]].map((it) => connectMember(...it, "team:a")));
+  const [node, ...paused] = await withBroadcastOwnerFirst(await startChat(defer, { gracePeriod: "0s" }));
+  // The node has all slots of this user, who therefore stays connected to it.
+  const eve = idInSlot(BROADCAST_SLOT, "eve");
+  const [near, far, other] = await Promise.all([[node, eve], [paused[0], eve], [paused[1], "bob"]].map((it) => connectMember(...it, "team:a")));
   await Promise.all(paused.map((it) => it.pause()));
   await waitForDeadPeers(node, 2);
-  const unreachable = ["node-1", "node-2"];
-  assert.deepEqual(await node.api("POST", "/rooms/team:a/leave", { users: ["eve"] }), { sockets: 1, unreachable });
+  const unreachable = paused.map(({ env }) => env.TIDINGS_NODE__NAME);
+  assert.deepEqual(await node.api("POST", "/rooms/team:a/leave", { users: [eve] }), { sockets: 1, unreachable });
   assert.deepEqual(await node.api("POST", `/sockets/${other.id}/disconnect`), { sockets: 0, unreachable });
   await until("the near client is removed", () => near.lostRooms.length > 0 || near.recoveries.includes(false), TIMEOUT_MS);
   for (const it of paused) it.child.kill("SIGCONT");

@@ -6,12 +6,12 @@ import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { roomsOf } from "../../clients/lib/clients.mjs";
 import { API_KEY } from "../../clients/lib/node.mjs";
 import { cutOff } from "../http-api/cluster.mjs";
-import { connectMember, startNodes, TIMEOUT_MS, waitForDeadPeers } from "./support.mjs";
+import { connectMember, emitUntil, startNodes, TIMEOUT_MS, waitForDeadPeers } from "./support.mjs";
 
 process.env.TIDINGS_API_KEY = API_KEY;
 const LIVE_ONLY = `
   namespaces = [{ name = "/" }, { name = "/app", linked = true }]
-  channels.team = { rooms = ["team:{id}"], open = true }`;
+  channels.team = { rooms = ["team:{id}"], class = "live", open = true }`;
 
 async function start(defer) {
   const [node, other, away] = await startNodes(defer, LIVE_ONLY, { gracePeriod: "0s" });
@@ -20,8 +20,6 @@ async function start(defer) {
   };
   return { node, away, waitForOutage };
 }
-
-const emitUntil = (node, room, hasArrived) => until("a later event arrives", () => node.emit(room, "later").then(hasArrived), TIMEOUT_MS, 200);
 
 check("a server's actions take effect, also those from before the outage was noticed", async (defer) => {
   const { node, away, waitForOutage } = await start(defer);
@@ -40,7 +38,7 @@ check("a server's actions take effect, also those from before the outage was not
   io.in("user:own").socketsLeave("team:a");
   await until("the server's node has the actions", () => own.lostRooms.length > 0);
   repair();
-  await emitUntil(node, "team:a", () => ann.notes.length > 0 && invited.notes.length > 0);
+  await emitUntil(node, "team:a", "later", () => ann.notes.length > 0 && invited.notes.length > 0);
   assert.deepEqual([await roomsOf(away, early), await roomsOf(away, late), banned.active], [[], [], false]);
   assert.deepEqual([early.notes, late.notes, banned.notes], [[], [], []]);
 });
@@ -58,7 +56,7 @@ check("a missed join yields to the removals that followed it", async (defer) => 
   await node.api("POST", "/rooms/team:b/leave", { rooms: ["team:b"] });
   for (const event of ["subscribe:team", "unsubscribe:team"]) await left.emitWithAck(event, { id: "a" });
   repair();
-  await emitUntil(node, "team:a", () => kept.notes.length > 0);
+  await emitUntil(node, "team:a", "later", () => kept.notes.length > 0);
   // Its node does not know which room it has left.
   await until("the last client has started over", () => left.recoveries.length > 0, TIMEOUT_MS);
   assert.deepEqual(await Promise.all([byId, atItsNode, byRoom, left].map((it) => roomsOf(away, it))), [[], [], [], []]);
@@ -75,7 +73,7 @@ check("a backend's removal reaches the adapter of a node that returns", async (d
   await waitForOutage();
   assert.deepEqual(await node.api("POST", "/rooms/plan/leave", { sockets: [eve.socket.id] }), { sockets: 0 });
   repair();
-  await emitUntil(node, "plan", () => ann.received.length > 0);
+  await emitUntil(node, "plan", "later", () => ann.received.length > 0);
   assert.deepEqual([eve.socket.rooms.has("plan"), eve.received], [false, []]);
 });
 

@@ -3,12 +3,12 @@
 import assert from "node:assert/strict";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { reconnect, subscribe } from "../../clients/lib/clients.mjs";
-import { connectMember, emitNote, startChat, TIMEOUT_MS, waitForDeadPeers } from "./support.mjs";
+import { connectMember, emitNote, startChat, TIMEOUT_MS, waitForDeadPeers, withBroadcastOwnerFirst } from "./support.mjs";
 
 const ownedSlots = async (node) => (await node.api("GET", "/cluster/slots")).figures.ownedSlots;
 
 check("a client that has subscribed there cannot recover with its earlier rooms", async (defer) => {
-  const [cutOff, ...majority] = await startChat(defer, { gracePeriod: "0s" });
+  const [cutOff, ...majority] = await withBroadcastOwnerFirst(await startChat(defer, { gracePeriod: "0s" }));
   // Only clients whose records the cut-off node has keep their `pid` there.
   const clients = await Promise.all(Array.from({ length: 30 }, (_, index) => connectMember(cutOff, `user-${index}`, "team:old")));
   const pids = clients.map((it) => it._pid);

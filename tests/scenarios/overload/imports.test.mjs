@@ -12,7 +12,7 @@ import { connectMember, startNodes, TIMEOUT_MS, waitForDeadPeers } from "../outa
 const HOLD_THREAD = fileURLToPath(new URL("../../clients/hold_thread.py", import.meta.url));
 const CONFIG = `cluster.queue = "256KiB"
 auth.mode = "session"
-channels.team = { rooms = ["team:{id}"], open = true, client_events = ["cursor"] }
+channels.team = { rooms = ["team:{id}"], class = "live", open = true, client_events = ["cursor"] }
 channels.chat = { rooms = ["chat:{id}"], open = true, class = "recoverable" }`;
 
 const row = (number, bytes, room = "team:a") => ({ room, event: "note", data: [number, "x".repeat(bytes)] });

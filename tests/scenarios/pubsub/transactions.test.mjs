@@ -25,7 +25,8 @@ async function subscribe(cleanup, server) {
 }
 
 async function connectClient(cleanup, node) {
-  const client = connect(node.url, { transports: ["websocket"], auth: { userId: "ann" } });
+  // Without recovery, a broadcast carries no offset.
+  const client = connect(node.url, { transports: ["websocket"], auth: { userId: "ann", recovery: false } });
   cleanup(() => client.close());
   const events = collect(client, "e");
   await once(client, "connect");

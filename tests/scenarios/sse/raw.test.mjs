@@ -10,7 +10,7 @@ import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 
 const CONFIG = `[channels]
 recoverable = { rooms = ["recoverable:{id}"], open = true, class = "recoverable", presence = true, presence_state = true, client_events = ["card"] }
-live = { rooms = ["live:{id}"], open = true, presence = true, presence_state = true, client_events = ["card"] }
+live = { rooms = ["live:{id}"], open = true, class = "live", presence = true, presence_state = true, client_events = ["card"] }
 conflated = { rooms = ["conflated:{id}"], open = true, class = "conflated" }`;
 
 /** Opens a stream with the channel's room `a`. Its `events` has the types and data of all events, in order. */

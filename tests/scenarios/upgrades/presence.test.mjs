@@ -29,14 +29,15 @@ check("each version knows the other's sockets, and takes over its disconnects", 
     await until("the members are listed", () => lists.get("chat:a")?.users.has("ann"));
     moving.io.engine.close();
     await reconnect(to, moving);
-    assert.ok(moving.recovered);
+    // 0.5.0 refuses a record with positions for broadcasts and the user's room, which are live there.
+    assert.equal(moving.recovered, to === current);
     tab.close();
   }
-  await waitFor(2);
+  await waitFor(3);
   await open(old, "cleo");
   await old.stop();
-  await waitFor(4);
-  assert.deepEqual(disconnects(), ["ann true", "bob false", "bob true", "cleo false"].map((it) => `disconnect ${it}`));
+  await waitFor(5);
+  assert.deepEqual(disconnects(), ["ann true", "bob false", "bob true", "bob true", "cleo false"].map((it) => `disconnect ${it}`));
 });
 
 await runChecks({ deadlineMs: 4 * TIMEOUT_MS });

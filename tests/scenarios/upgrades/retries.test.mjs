@@ -47,6 +47,19 @@ check("an emit to two rooms is stored once, wherever it is retried", async (defe
   assert.deepEqual((await ann.notes()).toSorted((a, b) => a - b), range(12));
 });
 
+check("an id of another event is stored nowhere, and only a new node calls it a conflict", async (defer) => {
+  const [node, old, other] = await startMixedCluster(defer);
+  const emitAll = (at, data) => Promise.all(range(24).map(async (nth) => {
+    const send = () => at.request("POST", "/api/v1/emit", { room: `chat:${nth}`, event: "note", data, id: `id-${nth}` });
+    return (await until("the slot has an owner", () => send().then((it) => it.status !== 503 && it), SETTLE_MS)).status;
+  }));
+  assert.deepEqual(new Set(await emitAll(other, "first")), new Set([202]));
+  // Only the slots that the new node owns compare events.
+  assert.deepEqual(new Set(await emitAll(node, "second")), new Set([202, 409]));
+  assert.deepEqual(new Set(await emitAll(old, "second")), new Set([202]));
+  for (const nth of range(24)) assert.equal((await old.api("GET", `/rooms/chat:${nth}/history`)).events.length, 1);
+});
+
 check("a Redis emit to two rooms is recovered by a member of one that then joins the other", async (defer) => {
   const [node] = await startMixedCluster(defer);
   const ann = await Member.start(defer, node, "b");
@@ -75,18 +88,25 @@ check("removals of any size hold at an old node that was down", async (defer) =>
   assert.deepEqual(outcomes, [[true], [true]]);
 });
 
-check("a client in many rooms recovers at old and new nodes, also at one that was down", async (defer) => {
+check("a client in many rooms recovers at new nodes, and is told by an old one that it has not", async (defer) => {
   const [node, old, other] = await startMixedCluster(defer);
   await Object.assign(other, { program: undefined }).restart();
   await other.waitUntilReady();
   await old.stop();
   const ann = await Member.start(defer, node, ...range(12));
   await (await old.start()).waitUntilReady();
-  for (const [nth, next] of [old, node, old].entries()) {
+  const moveTo = async (next) => Object.assign(ann, { node: next, tap: await startTap(defer, next.url) }).connect();
+
+  // The old node decodes the record, and finds positions for rooms that are live there.
+  await ann.drop();
+  assert.equal(await moveTo(old), false);
+  assert.equal(await old.metric('recoveries_total{outcome="failed",reason="class_changed"}'), 1);
+
+  for (const id of range(12)) await ann.request("subscribe", id);
+  for (const [nth, next] of [old, node, other].entries()) {
     await ann.drop();
     await node.emit(`chat:${nth}`, nth, "note");
-    Object.assign(ann, { node: next, tap: await startTap(defer, next.url) });
-    assert.equal(await ann.connect(), true);
+    assert.equal(await moveTo(next), true);
     await ann.request("subscribe", `more-${nth}`);
   }
   assert.deepEqual(await ann.notes(), range(3));

@@ -79,6 +79,7 @@ check("the clients of a proxy that is not trusted share its rate limit", async (
 check("subscriptions succeed, are refused, and fail", async (defer) => {
   const node = await startNode(defer, `${CHAT_CONFIG}
     channels.news.rooms = ["news"]
+    channels.news.class = "live"
     limits.events_per_minute_per_user = 100000
     [[hooks]]
     url = "${await serveJson(defer, () => [400, {}])}"

@@ -258,7 +258,7 @@ fn configured_channels_replace_default_channels() {
     let news = &config.channels["news"];
     assert_eq!(
         (news.class, news.interval),
-        (DeliveryClass::Live, Duration::ZERO)
+        (DeliveryClass::Recoverable, Duration::ZERO)
     );
     let topic = crate::ParamRule {
         separators: ":".into(),
@@ -449,7 +449,7 @@ fn reports_invalid_channels() {
              interval; this one is \"recoverable\"",
         ),
         (
-            "[channels.news]\nrooms = [\"news\"]\nmax_entries = 5",
+            "[channels.news]\nrooms = [\"news\"]\nclass = \"live\"\nmax_entries = 5",
             "channels.news.max_entries = 5: only a channel of class \"recoverable\" retains \
              events; this one is \"live\"",
         ),
@@ -479,8 +479,8 @@ fn reports_invalid_channels() {
         (
             "[channels.a]\nrooms = [\"x:{i}\"]\nopen = true\n[channels.b]\nrooms = [\"x:{j}\"]\nopen = true\n\
              class = \"conflated\"",
-            "channels.b.rooms = \"x:{j}\": overlaps a room of channels.a (\"x:{i}\", live), but a \
-             room can have only one class; this channel is conflated every 250ms",
+            "channels.b.rooms = \"x:{j}\": overlaps a room of channels.a (\"x:{i}\", recoverable), but \
+             a room can have only one class; this channel is conflated every 250ms",
         ),
         (
             "[channels.a]\nrooms = [\"{any}\"]\nopen = true",

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tidings_config::is_implicit_room;
 use tokio::time::{Instant, sleep};
 
 use super::Hub;
@@ -129,17 +130,16 @@ impl Hub {
     }
 
     /// Called when a server links. If the handler hands its namespaces over, disconnects their
-    /// clients so that they reconnect to the server.
-    pub async fn cede_namespaces_to_linked_servers(&self, plane: &DataPlane) {
-        if plane
-            .client_handler
-            .cede_namespaces_to_linked_server()
-            .await
-        {
+    /// clients so that they reconnect to the server, and returns `true`.
+    pub async fn cede_namespaces_to_linked_servers(&self, plane: &DataPlane) -> bool {
+        let handler = &plane.client_handler;
+        let has_ceded = handler.cede_namespaces_to_linked_server().await;
+        if has_ceded {
             tracing::info!("a server has linked; all namespaces are now handled by linked servers");
             self.query_shards(|state| state.close_clients_of_newly_linked_namespaces())
                 .await;
         }
+        has_ceded
     }
 
     /// Fails the clients of lost servers over to live ones, or closes them, in batches.
@@ -169,6 +169,17 @@ impl Hub {
 /// application: that of the default settings, which no linked server has replaced.
 pub(crate) fn skips_own_clients(plane: &DataPlane, is_from_adapter: bool) -> bool {
     is_from_adapter && plane.client_handler.can_cede_namespaces()
+}
+
+/// Returns whether an emit to `room` is live whatever the room's class on any node, because it
+/// belongs to a Socket.IO server's application, and to no channel.
+#[inline]
+pub(super) fn is_live_for_servers(plane: &DataPlane, emit: &Emit, room: &str) -> bool {
+    let (handler, namespace) = (&plane.client_handler, &emit.request.namespace);
+    skips_own_clients(plane, emit.options.is_from_adapter)
+        || is_implicit_room(room)
+            && (emit.options.server_id.is_some() || handler.is_namespace_linked(namespace))
+            && !handler.fits_channel(namespace, room)
 }
 
 /// Returns whether a linked server may hold sockets in a namespace that this node does not serve.

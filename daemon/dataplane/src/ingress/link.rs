@@ -251,11 +251,10 @@ impl ServerLink {
         let idle_timeout =
             Duration::from_millis(ready.idle_timeout_ms).clamp(MIN_IDLE_TIMEOUT, MAX_IDLE_TIMEOUT);
         let info = server_info_from_ready(ready);
-        if !info.is_adapter {
-            local_node
-                .hub
-                .cede_namespaces_to_linked_servers(&local_node)
-                .await;
+        let hub = &local_node.hub;
+        if !info.is_adapter && hub.cede_namespaces_to_linked_servers(&local_node).await {
+            // Peers forward broadcasts only once they know that this node does not log them.
+            cluster_relay.exchange_summaries().await;
         }
         let server = local_node.linked_servers.register(info);
         local_node.linked_servers.configure(&server, &options);

@@ -35,6 +35,14 @@ pub struct JoinLog {
     /// Whether `losses` has every removal since the connect, as an event stream needs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     keeps_removals: bool,
+    /// Whether a backend has put the socket into a room without a channel. A removal does not undo
+    /// that, because the connection may have been dead by then.
+    #[serde(
+        default,
+        rename = "undefined",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub(crate) had_undefined_room: bool,
     /// The number of rooms that an event stream has joined when it resumed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     gains: Option<NonZeroU32>,

@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use tidings_config::RoomTemplate;
+use tidings_config::RoomSet;
 
-/// A namespace and the text of a room template.
+/// A namespace and the text of a [`RoomSet`].
 pub(crate) type RoomPattern = (String, String);
 
 /// The recoverable rooms of the peers that have reported theirs.
@@ -13,32 +13,31 @@ pub(crate) struct PeerRoomClasses {
     /// Live and silent peers, grouped by their settings. Outside a rollout there is one group.
     groups: Vec<PeerGroup>,
     /// Rooms that were recoverable on a node that has since stopped or changed, and until when.
-    former: BTreeMap<RoomPattern, (RoomTemplate, u64)>,
+    former: BTreeMap<RoomPattern, (RoomSet, u64)>,
 }
 
 #[derive(Debug)]
 struct PeerGroup {
-    templates: Vec<(String, RoomTemplate)>,
+    sets: Vec<(String, RoomSet)>,
     peers: Vec<Arc<str>>,
 }
 
 impl PeerRoomClasses {
     pub(crate) fn set_peer(&mut self, peer: &Arc<str>, patterns: Vec<RoomPattern>, now_ms: u64) {
-        let parse =
-            |(namespace, text): RoomPattern| Some((namespace, RoomTemplate::parse(&text).ok()?));
-        let templates: Vec<_> = patterns.into_iter().filter_map(parse).collect();
+        let parse = |(namespace, text): RoomPattern| Some((namespace, RoomSet::parse(&text)?));
+        let sets: Vec<_> = patterns.into_iter().filter_map(parse).collect();
         if self
             .groups
             .iter()
-            .any(|it| it.templates == templates && it.peers.contains(peer))
+            .any(|it| it.sets == sets && it.peers.contains(peer))
         {
             return;
         }
         self.remove_peer(peer, now_ms);
-        match self.groups.iter_mut().find(|it| it.templates == templates) {
+        match self.groups.iter_mut().find(|it| it.sets == sets) {
             Some(group) => group.peers.push(peer.clone()),
             None => self.groups.push(PeerGroup {
-                templates,
+                sets,
                 peers: vec![peer.clone()],
             }),
         }
@@ -49,9 +48,9 @@ impl PeerRoomClasses {
             group.peers.retain(|it| **it != *peer);
         }
         let emptied = self.groups.extract_if(.., |it| it.peers.is_empty());
-        for (namespace, template) in emptied.flat_map(|it| it.templates) {
+        for (namespace, set) in emptied.flat_map(|it| it.sets) {
             self.former
-                .insert((namespace, template.to_string()), (template, now_ms));
+                .insert((namespace, set.to_string()), (set, now_ms));
         }
     }
 
@@ -70,8 +69,8 @@ impl PeerRoomClasses {
         oldest_ms: u64,
     ) {
         for (pattern, until_ms) in patterns {
-            if let Ok(template) = RoomTemplate::parse(&pattern.1) {
-                let (_, known_ms) = self.former.entry(pattern).or_insert((template, 0));
+            if let Some(set) = RoomSet::parse(&pattern.1) {
+                let (_, known_ms) = self.former.entry(pattern).or_insert((set, 0));
                 *known_ms = until_ms.max(*known_ms);
             }
         }
@@ -90,16 +89,16 @@ impl PeerRoomClasses {
 
     fn has_differing_peer(&self, namespace: &str, room: &str, is_recoverable: bool) -> bool {
         self.groups.iter().any(|group| {
-            let mut templates = group.templates.iter();
-            templates.any(|(name, it)| name == namespace && it.matches(room)) != is_recoverable
+            let mut sets = group.sets.iter();
+            sets.any(|(name, it)| name == namespace && it.contains(room)) != is_recoverable
         })
     }
 
     /// Returns whether a room has been recoverable on a peer at any time since `since_ms`.
     pub(crate) fn was_recoverable_since(&self, namespace: &str, room: &str, since_ms: u64) -> bool {
         self.has_differing_peer(namespace, room, false)
-            || self.former.iter().any(|((name, _), (template, until_ms))| {
-                *until_ms >= since_ms && name == namespace && template.matches(room)
+            || self.former.iter().any(|((name, _), (set, until_ms))| {
+                *until_ms >= since_ms && name == namespace && set.contains(room)
             })
     }
 }

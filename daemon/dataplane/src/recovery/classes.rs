@@ -1,12 +1,13 @@
-//! Keeps a client from recovering across a change of its rooms' classes.
+//! Keeps a client from recovering if nothing proves what it has missed in one of its rooms.
 //!
 //! A record has log positions only for the rooms that were recoverable on the node that wrote it.
-//! For any other room with logged events, nothing proves what the client has missed.
+//! Any other room must still be live or conflated, and by a channel's choice.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidings_config::RoomTemplate;
+use tidings_config::{RoomSet, is_implicit_room};
+use tidings_history::HistoryError;
 use tidings_storage::StoreError;
 
 use super::{
@@ -14,9 +15,10 @@ use super::{
     socket_state::RecoveryStartMode,
 };
 use crate::{
-    cursor::room::room_log_key,
+    cursor::{room::room_log_key, slot::slot_of_room},
     event::{BROADCAST_ROOM, RoomClass},
-    handler::ApplicationHandler,
+    handler::{ApplicationHandler, ConnectError},
+    login::Login,
     peers::{Peers, room_classes::RoomPattern},
 };
 
@@ -31,10 +33,10 @@ pub(super) struct DroppedPatterns(Vec<(RoomPattern, u64)>);
 
 impl DroppedPatterns {
     fn was_dropped_since(&self, namespace: &str, room: &str, since_ms: u64) -> bool {
-        self.0.iter().any(|((name, template), at_ms)| {
+        self.0.iter().any(|((name, text), at_ms)| {
             *at_ms > since_ms
                 && name == namespace
-                && RoomTemplate::parse(template).is_ok_and(|it| it.matches(room))
+                && RoomSet::parse(text).is_some_and(|it| it.contains(room))
         })
     }
 }
@@ -86,21 +88,83 @@ impl RecoveryService {
     /// Starts a returning client as a new one, unless its record fits the current settings.
     pub(crate) async fn recheck_room_classes(
         &self,
-        start: RecoveryStartMode,
+        mut returning: Box<ReturningClient>,
         handler: &dyn ApplicationHandler,
         peers: &Peers,
-    ) -> RecoveryStartMode {
-        match start {
-            RecoveryStartMode::ResumeFromRecord(returning)
-                if has_changed_room(&returning, handler, peers, self.dropped_patterns.get()) =>
-            {
-                self.metrics.record(&returning, AttemptResult::ClassChanged);
-                self.release_taken_over_record(&returning, false).await;
-                self.start_new_recovery_record(returning.client_reported_offset)
-            }
-            start => start,
-        }
+    ) -> Result<RecoveryStartMode, ConnectError> {
+        let failure = if has_undefined_room(&returning, handler) {
+            AttemptResult::UndefinedRoom
+        } else if self.add_quiet_rooms(&mut returning, handler).await.is_err() {
+            AttemptResult::Unavailable
+        } else if has_changed_room(&returning, handler, peers, self.dropped_patterns.get()) {
+            AttemptResult::ClassChanged
+        } else {
+            return Ok(RecoveryStartMode::ResumeFromRecord(returning));
+        };
+        self.fail_recovery(returning, failure).await
     }
+
+    /// Converts a record from before the implicit rooms were recoverable. Each gets the log's end as
+    /// its position, if it has no event that the client may have missed.
+    async fn add_quiet_rooms(
+        &self,
+        client: &mut ReturningClient,
+        handler: &dyn ApplicationHandler,
+    ) -> Result<(), HistoryError> {
+        let namespace = &client.namespace;
+        if has_position(client, BROADCAST_ROOM) {
+            return Ok(());
+        }
+        let lacks_position = |room: &&str| {
+            is_implicit_room(room)
+                && !handler.fits_channel(namespace, room)
+                && handler.room_class(namespace, room) == RoomClass::Recoverable
+        };
+        let rooms = rooms_of(client).filter(lacks_position);
+        let rooms = rooms.map(|room| (slot_of_room(room), room_log_key(namespace, room)));
+        for (slot, key) in Vec::from_iter(rooms) {
+            let page = self
+                .event_log()
+                .read_room_page(key.clone(), None, 1)
+                .await?;
+            if page.entries.is_empty() {
+                let positions = &mut client.recovery_record.room_positions;
+                positions.entry(key).or_insert((slot, page.read_up_to));
+                client.is_record_outdated = true;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Iterates over all rooms through which a client gets events.
+fn rooms_of(client: &ReturningClient) -> impl Iterator<Item = &str> {
+    let login = client.identity_if_recovery_fails.login.as_deref();
+    let broadcasts = (!login.is_some_and(Login::is_guest)).then_some(BROADCAST_ROOM);
+    let rooms = client.rooms.iter().map(String::as_str);
+    rooms.chain([&*client.socket_id]).chain(broadcasts)
+}
+
+fn has_position(client: &ReturningClient, room: &str) -> bool {
+    let positions = &client.recovery_record.room_positions;
+    positions.contains_key(&room_log_key(&client.namespace, room))
+}
+
+fn has_undefined_room(client: &ReturningClient, handler: &dyn ApplicationHandler) -> bool {
+    let mut rooms = client.rooms.iter().filter(|it| **it != client.socket_id);
+    client.join_log.had_undefined_room
+        || rooms.any(|it| is_undefined_room(handler, &client.namespace, it))
+}
+
+/// Returns whether a room is live without anybody's choice. A linked server's rooms are its concern.
+pub(crate) fn is_undefined_room(
+    handler: &dyn ApplicationHandler,
+    namespace: &str,
+    room: &str,
+) -> bool {
+    !is_implicit_room(room)
+        && !handler.is_namespace_linked(namespace)
+        && !handler.fits_channel(namespace, room)
 }
 
 fn has_changed_room(
@@ -109,27 +173,18 @@ fn has_changed_room(
     peers: &Peers,
     dropped: Option<&DroppedPatterns>,
 ) -> bool {
-    let (namespace, positions) = (&client.namespace, &client.recovery_record.room_positions);
-    let connected_ms = client.join_log.connected_ms();
-    let rooms = client.rooms.iter().map(String::as_str);
-    rooms
-        .chain([&*client.socket_id, BROADCAST_ROOM])
-        .any(|room| {
-            let has_position = positions.contains_key(&room_log_key(namespace, room));
-            match handler.room_class(namespace, room) {
-                RoomClass::Recoverable => {
-                    !has_position
-                        || dropped
-                            .is_some_and(|it| it.was_dropped_since(namespace, room, connected_ms))
-                }
-                _ => {
-                    has_position
-                        || peers.table().room_classes.was_recoverable_since(
-                            namespace,
-                            room,
-                            connected_ms,
-                        )
-                }
-            }
-        })
+    let (namespace, connected_ms) = (&client.namespace, client.join_log.connected_ms());
+    rooms_of(client).any(|room| match handler.room_class(namespace, room) {
+        RoomClass::Recoverable => {
+            !has_position(client, room)
+                || dropped.is_some_and(|it| it.was_dropped_since(namespace, room, connected_ms))
+        }
+        _ => {
+            has_position(client, room)
+                || peers
+                    .table()
+                    .room_classes
+                    .was_recoverable_since(namespace, room, connected_ms)
+        }
+    })
 }

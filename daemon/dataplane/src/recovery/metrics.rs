@@ -16,6 +16,7 @@ pub(super) enum AttemptResult {
     MissedJoin,
     UncertainRooms,
     ClassChanged,
+    UndefinedRoom,
     HookAdded,
     SubscriptionLimit,
     InvalidOffset,
@@ -28,7 +29,7 @@ pub(super) enum AttemptResult {
 }
 
 /// The outcome and reason labels of each result.
-const LABELS: [(AttemptResult, [&str; 2]); 16] = [
+const LABELS: [(AttemptResult, [&str; 2]); 17] = [
     (AttemptResult::Recovered, ["recovered", "none"]),
     (AttemptResult::NoRecord, ["failed", "no_record"]),
     (AttemptResult::OtherUser, ["failed", "other_user"]),
@@ -36,6 +37,7 @@ const LABELS: [(AttemptResult, [&str; 2]); 16] = [
     (AttemptResult::MissedJoin, ["failed", "missed_join"]),
     (AttemptResult::UncertainRooms, ["failed", "uncertain_rooms"]),
     (AttemptResult::ClassChanged, ["failed", "class_changed"]),
+    (AttemptResult::UndefinedRoom, ["failed", "undefined_room"]),
     (AttemptResult::HookAdded, ["failed", "hook_added"]),
     (
         AttemptResult::SubscriptionLimit,

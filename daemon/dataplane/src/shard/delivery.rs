@@ -67,13 +67,20 @@ impl DeliveryState {
                 .get_by_index(index)
                 .is_some_and(|it| it.wants_room_names)
         };
-        self.recipient_selector.select(
+        let selector = &mut self.recipient_selector;
+        let mut recipients = selector.select(
             emit,
             rooms,
             sockets.index_upper_bound(),
             find_socket,
             wants_each_room,
-        )
+        );
+        if emit.is_broadcast() {
+            let is_user = |index: &SocketIndex| !sockets[*index].is_guest();
+            recipients.retain(is_user);
+            selector.excluded_members.retain(is_user);
+        }
+        recipients
     }
 
     /// Takes the members that the last selection has excluded from a recoverable event.

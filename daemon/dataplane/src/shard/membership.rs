@@ -206,8 +206,8 @@ impl Memberships<'_> {
                 plane.peers.latest_value_fetch_queue.push(name, room);
             }
         }
-        if class == RoomClass::Recoverable {
-            let socket = &mut self.sockets[index];
+        let socket = &mut self.sockets[index];
+        if class == RoomClass::Recoverable && !(**room == *BROADCAST_ROOM && socket.is_guest()) {
             // Subscribe now, even during a record write, so that the socket gets the very next
             // emit.
             let is_due = socket.connect_phase.is_known_to_app();

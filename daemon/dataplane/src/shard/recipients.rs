@@ -67,6 +67,7 @@ impl Recipients<'_> {
         for room in emit.exclusions.iter() {
             for index in self.rooms.members(emit.namespace_id, room) {
                 let socket = self.sockets.get_by_index(*index);
+                let socket = socket.filter(|it| !(emit.is_broadcast() && it.is_guest()));
                 if socket.is_some_and(|it| it.held.for_snapshots.is_some()) && !is_served(*index) {
                     waiting.push(self.sockets.key_of(*index));
                 }

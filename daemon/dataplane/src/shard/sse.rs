@@ -9,7 +9,7 @@ use tidings_protocol::{
 use tokio::sync::mpsc;
 
 use crate::{
-    event::{BROADCAST_ROOM, RoomClass},
+    event::RoomClass,
     handler::Handshake,
     shard::{
         connections::{HandshakeLimitStatus, SseOpenError, state_machine::PacketSource},
@@ -84,8 +84,7 @@ impl SseClient {
         self.reply_rx.try_recv().map_or(Ok(()), |it| it.map(drop))
     }
 
-    /// Returns whether the socket listens to a room whose events a recovery does not replay. Its
-    /// user's room counts only if it has no other.
+    /// Returns whether the socket listens to a room whose events a recovery does not replay.
     pub fn listens_to_unrecoverable_room(&self) -> bool {
         let state = self.shard.state.borrow();
         let mut sockets = state
@@ -96,19 +95,9 @@ impl SseClient {
         let Some(index) = sockets.next() else {
             return true;
         };
-        let socket = &state.sockets[index];
-        let own_room = format!("user:{}", socket.user.as_deref().unwrap_or_default());
-        let rooms = state.rooms().rooms_of_socket(index).map(|it| &**it);
-        let mut rooms = Vec::from_iter(
-            rooms.filter(|it| ![BROADCAST_ROOM, &socket.id, &own_room].contains(it)),
-        );
-        if rooms.is_empty() {
-            rooms.push(&own_room);
-        }
         let handler = &state.data_plane.client_handler;
-        rooms
-            .iter()
-            .any(|room| handler.room_class(&self.namespace, room) != RoomClass::Recoverable)
+        let mut rooms = state.rooms().rooms_of_socket(index);
+        rooms.any(|room| handler.room_class(&self.namespace, room) != RoomClass::Recoverable)
     }
 
     /// Returns the number of rooms that the socket has joined in all its resumed streams.

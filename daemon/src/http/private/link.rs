@@ -84,15 +84,17 @@ pub(super) fn accept_linked_server_websocket(
                 Err(stream) => connection.serve(stream).await,
             };
         }
+        let handler = &node.client_handler;
+        let mut recoverable_rooms = handler.recoverable_room_templates().unwrap_or_default();
+        // A server's own emits to implicit rooms are live.
+        recoverable_rooms.retain(|(_, text)| tidings_config::RoomTemplate::parse(text).is_ok());
         let link = ServerLink {
             hello_message: HelloMessage::new(
                 node.node_name(),
                 public_endpoint(&api),
                 api.linked_clients_need_session,
                 node.linked_servers.option_limits().clone(),
-                node.client_handler
-                    .recoverable_room_templates()
-                    .unwrap_or_default(),
+                recoverable_rooms,
             ),
             local_node: node.local_node.clone(),
             cluster_relay: node.relay().clone(),

@@ -86,7 +86,7 @@ async fn unknown_namespace_fails_unless_it_has_left_history() {
     let (mut node, _hook) = start_node(CHANNELS, "subscribe:edit").await;
     node.emit_to_room("doc:1", "note", 0).await;
     node.replace_toml_tables(
-        "[[namespaces]]\nname = '/app'\n[channels.doc]\nrooms = ['doc']\nnamespace = '/app'",
+        "[[namespaces]]\nname = '/app'\n[channels.doc]\nrooms = ['doc']\nclass = 'live'\nnamespace = '/app'",
     );
     node.restart().await;
     for (method, path, body, status) in [

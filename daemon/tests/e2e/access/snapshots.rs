@@ -6,7 +6,7 @@ use super::{begin_subscription, error_code, start_node};
 use crate::removal::assert_not_in_room;
 
 const CHANNELS: &str = "
-live = { rooms = ['live:{id}'], open = true, presence = true, client_events = ['typing'] }
+live = { rooms = ['live:{id}'], class = 'live', open = true, presence = true, client_events = ['typing'] }
 job = { rooms = ['job:{id}'], open = true, class = 'conflated' }
 chat = { rooms = ['chat:{id}'], open = true, class = 'recoverable' }";
 
@@ -64,7 +64,11 @@ async fn room_stays_if_one_of_two_snapshots_arrives() {
 
 #[tokio::test]
 async fn client_cannot_hide_rooms_from_the_snapshot_hook() {
-    let (node, hook) = start_node("doc.rooms = ['doc', 'draft']", "snapshot:*").await;
+    let (node, hook) = start_node(
+        "doc.rooms = ['doc', 'draft']\ndoc.class = 'live'",
+        "snapshot:*",
+    )
+    .await;
     let mut auth = node.create_session("eve").await.auth_payload();
     auth["withRequests"] = json!(true);
     let mut eve = node

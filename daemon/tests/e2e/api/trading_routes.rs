@@ -15,34 +15,30 @@ async fn trading_routes_emit_to_their_rooms() {
     }
     let params = json!({"symbols": ["EUR/USD"]});
     bob.subscribe("watchlist", params).await;
-    for (path, body, event, argument, offset) in [
+    for (path, body, event, argument) in [
         (
             "users/alice/portfolio",
             json!([1]),
             "portfolio:updated",
             json!([1]),
-            true,
         ),
         (
             "users/alice/trades/executed",
             json!({"a": 1}),
             "trade:executed",
             json!({"a": 1}),
-            true,
         ),
         (
             "users/alice/trades/failed",
             json!(null),
             "trade:failed",
             json!(null),
-            true,
         ),
         (
             "users/alice/quotes/eur%2Fusd",
             json!({"symbol": "x", "bid": 2}),
             "watchlist:quote",
             json!({"symbol": "EUR/USD", "bid": 2}),
-            false,
         ),
     ] {
         let path = format!("/api/v1/{path}");
@@ -50,7 +46,7 @@ async fn trading_routes_emit_to_their_rooms() {
             .request_with_api_key(API_KEY, "POST", &path, &body.to_string())
             .await;
         assert_eq!(response.status, 202, "{path}: {}", response.text());
-        assert_eq!(response.json()["offset"].is_string(), offset, "{path}");
+        assert!(response.json()["offset"].is_string(), "{path}");
         assert_eq!(alice.expect_event(event).await.args[0], argument, "{path}");
     }
     let quote =
@@ -65,7 +61,7 @@ async fn trading_routes_emit_to_their_rooms() {
 async fn trading_routes_reject_missing_channels_and_invalid_input() {
     tidings_harness::reserve_nodes(2);
     let node = NodeBuilder::new()
-        .toml_tables("[channels.news]\nrooms = [\"news\"]")
+        .toml_tables("[channels.news]\nrooms = [\"news\"]\nclass = \"live\"")
         .start()
         .await;
     for (path, body, status) in [

@@ -4,12 +4,16 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings_harness::sio::SioClientBuilder;
+use tidings_dataplane::cursor::slot::slot_of_room;
+use tidings_harness::sio::{ConnectFailure, SioClientBuilder};
 use tidings_harness::trades::{
     emit_trade, expect_trades, reconnect_with_recovery_token, start_with_trades_channel,
     subscribe_to_trades,
 };
-use tidings_harness::{ClusterBuilder, EXPECT_NOTHING_DURATION, IncomingMessage, RunningCluster};
+use tidings_harness::{
+    ClusterBuilder, EXPECT_NOTHING_DURATION, IncomingMessage, RecoveryToken, RunningCluster,
+    RunningNode, SioClient,
+};
 
 const USER_COUNT: usize = 12;
 
@@ -80,6 +84,24 @@ async fn client_recovers_on_another_node() {
     }
 }
 
+/// Reconnects as a real client does, which tries again if the node closes its transport. The node
+/// does that if the slot of the broadcasts stays without an owner for 3 s.
+async fn reconnect_during_failover(
+    node: &RunningNode,
+    user: &str,
+    recovery: &RecoveryToken,
+) -> SioClient {
+    let client = node.client_builder().auth(json!({"userId": user}));
+    let client = client.with_recovery_token(recovery);
+    for _ in 0..5 {
+        match client.connect().await {
+            Err(ConnectFailure::TransportClosed(_)) => {}
+            result => return result.expect("failed to reconnect"),
+        }
+    }
+    panic!("the node stays unavailable for {user}");
+}
+
 #[tokio::test]
 async fn a_client_whose_node_was_killed_misses_nothing() {
     let mut cluster = start_three_nodes().await;
@@ -98,7 +120,7 @@ async fn a_client_whose_node_was_killed_misses_nothing() {
     for (user, client) in clients {
         let recovery = client.drop_connection();
         emit_trade(&cluster["b"], &user, 2).await;
-        let mut client = reconnect_with_recovery_token(&cluster["c"], &user, &recovery).await;
+        let mut client = reconnect_during_failover(&cluster["c"], &user, &recovery).await;
         assert!(client.is_recovered(), "{user}");
         expect_trades(&mut client, 1..3).await;
         let last = emit_trade(&cluster["b"], &user, 3).await;
@@ -173,7 +195,11 @@ async fn rolling_restart_loses_no_events() {
 #[tokio::test]
 async fn connect_gets_one_reply_while_peer_is_frozen() {
     let cluster = start_three_nodes().await;
-    cluster["c"].suspend();
+    // No CONNECT is answered while the owner of the broadcasts is frozen.
+    let view = cluster["a"].slot_ownership().await;
+    let owner = &view["slots"][usize::from(slot_of_room(""))]["ownerName"];
+    let frozen = &cluster[if *owner == "c" { "b" } else { "c" }];
+    frozen.suspend();
     let mut clients = tokio::task::JoinSet::new();
     for n in 0..400 {
         let connector = cluster["a"].client_builder();
@@ -181,7 +207,7 @@ async fn connect_gets_one_reply_while_peer_is_frozen() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let replies = clients.join_all().await;
-    cluster["c"].resume();
+    frozen.resume();
     let answered = replies.iter().filter(|replies| **replies > 0).count();
     assert!(
         answered > 100,

@@ -206,7 +206,7 @@ mod emits {
             .with_toml_tables(ALERTS_CHANNEL_CONFIG)
             .start_settled()
             .await;
-        let mut carol = cluster["c"].connect_as_user("carol").await;
+        let mut carol = cluster["c"].connect_news_subscriber("carol", "x").await;
         // A third of these rooms commit without the frozen node.
         let items: Vec<String> = (0..16).map(|item| item.to_string()).collect();
         for item in &items {
@@ -216,7 +216,7 @@ mod emits {
             let recoverable =
                 json!({"room": format!("alert:{item}"), "event": "kept", "data": item});
             cluster["a"].emit(recoverable).await;
-            let live = json!({"user": "carol", "event": "live", "data": item});
+            let live = json!({"room": "news:x", "event": "live", "data": item});
             cluster["a"].emit(live).await;
         };
         // Retry, since a live event waits only 50 ms for its predecessor and a busy machine may

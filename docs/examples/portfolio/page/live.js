@@ -31,9 +31,9 @@ export function followAccount(auth, onLogout) {
     client.subscribe("watchlist", {}, { ...quoteHandlers(), onStatus }),
   );
 
-  // A quote for one user belongs to no subscription, so it comes without rooms.
+  // A quote for one user belongs to no subscription, and does not come through the symbol's room.
   client.socket.on("watchlist:quote", (quote, source) => {
-    if (!source?.$rooms) showRequestedQuote(quote);
+    if (!source?.$rooms?.includes(`quote:${quote.symbol}`)) showRequestedQuote(quote);
   });
   // A session that the node never accepted is no logout, but an error to show.
   client.socket.once("connect", () => client.onStatus((status) => status === "logged out" && onLogout()));

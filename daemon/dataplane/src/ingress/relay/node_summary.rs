@@ -47,7 +47,7 @@ pub(super) struct NodeSummary {
 
 impl ClusterRelay {
     /// Exchanges summaries with all live peers. Call before the node reports that it is ready.
-    pub(super) async fn exchange_summaries(&self) {
+    pub(in crate::ingress) async fn exchange_summaries(&self) {
         let peers = self.cluster().map(|it| it.live_peer_names());
         let exchanges = peers
             .iter()

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     byte_permits::BytePermit,
-    event::{Emit, RoomClass},
+    event::{BROADCAST_ROOM, Emit, RoomClass},
     handler::{BoxFuture, EffectSender},
     hub::{
         EmitError, LocalNode,
@@ -172,6 +172,12 @@ pub(super) fn describe_emit_to(
     rooms: &[String],
     excluded_rooms: &[String],
 ) -> Footprint {
+    // Broadcasts that are logged share a room, which keeps them in order.
+    let broadcast_room = [BROADCAST_ROOM.to_owned()];
+    let rooms = match rooms {
+        [] if kind.is_append() => &broadcast_room[..],
+        rooms => rooms,
+    };
     let is_stored = |room: &&String| {
         kind.is_append() || node.client_handler.room_class(namespace, room) != RoomClass::Live
     };

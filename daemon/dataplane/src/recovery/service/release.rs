@@ -4,14 +4,35 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tidings_history::HistoryError;
+use tidings_protocol::reason::Reason;
 
 use super::{RecoveryService, private_session_id_to_bytes};
-use crate::recovery::{
-    returning::ReturningClient,
-    socket_state::{RecoveryRecordRelease, recovery_record_slot},
+use crate::{
+    handler::ConnectError,
+    recovery::{
+        metrics::AttemptResult,
+        returning::ReturningClient,
+        socket_state::{RecoveryRecordRelease, RecoveryStartMode, recovery_record_slot},
+    },
 };
 
 impl RecoveryService {
+    /// Starts a returning client as a new one, or makes it retry if the failure is transient.
+    pub(in crate::recovery) async fn fail_recovery(
+        &self,
+        returning: Box<ReturningClient>,
+        failure: AttemptResult,
+    ) -> Result<RecoveryStartMode, ConnectError> {
+        let is_transient = matches!(failure, AttemptResult::Unavailable);
+        self.metrics.record(&returning, failure);
+        self.release_taken_over_record(&returning, is_transient)
+            .await;
+        match is_transient {
+            true => Err(ConnectError::Transient(Reason::Unavailable)),
+            false => Ok(self.start_new_recovery_record(returning.client_reported_offset)),
+        }
+    }
+
     /// Releases the record of a client that does not resume from it.
     pub(in crate::recovery) async fn release_taken_over_record(
         &self,

@@ -9,8 +9,8 @@ use super::transport::UnreadInput;
 pub(crate) struct ReadPause {
     /// Whether reading waits for space in the linked server's queue.
     awaits_server_queue_space: bool,
-    /// Whether reading waits for a CONNECT task's first poll, which may admit the client before its
-    /// next packet.
+    /// Whether reading waits for the first steps of a CONNECT task, which may admit the client before
+    /// its next packet.
     awaits_connect_task_start: bool,
     /// Earliest time at which reading may resume.
     earliest_resume_at: Option<Instant>,

@@ -11,6 +11,7 @@ use crate::{
     event::RoomClass,
     handler::ApplicationHandler,
     login::Grantor,
+    recovery::classes::is_undefined_room,
     room_index::UserInRoom,
     shard::{
         keys::{SocketIndex, SocketKey},
@@ -43,6 +44,10 @@ impl Socket {
         let is_assigned = is_backend
             && is_rechecked
             && !handler.is_room_permitted(&self.namespace_name, user, login, room, None);
+        self.join_log.had_undefined_room |= is_backend
+            && can_recover
+            && *room != self.id
+            && is_undefined_room(handler, &self.namespace_name, room);
         let is_subscription = !is_backend && *grantor != Grantor::Pending;
         if is_subscription && self.is_sse && self.is_recovered {
             self.join_log.record_gain();

@@ -85,7 +85,6 @@ impl Socket {
         emit: &EncodedEmit,
         handler: &dyn ApplicationHandler,
     ) -> bool {
-        // Only channels have rooms of these classes.
         let has_class = matches!(
             emit.delivery_mode,
             DeliveryMode::Recoverable { .. } | DeliveryMode::Conflated { .. }
@@ -95,8 +94,12 @@ impl Socket {
 
     /// Returns the user who has logged in. Unlike `user`, this is `None` for a guest.
     pub(crate) fn logged_in_user(&self) -> Option<&str> {
-        let is_guest = self.login.as_deref().is_some_and(Login::is_guest);
-        self.user.as_deref().filter(|_| !is_guest)
+        self.user.as_deref().filter(|_| !self.is_guest())
+    }
+
+    /// Returns whether the client has no login, and so gets no broadcasts.
+    pub(crate) fn is_guest(&self) -> bool {
+        self.login.as_deref().is_some_and(Login::is_guest)
     }
 
     /// Returns the socket's login, if it is a token or was confirmed by the application.

@@ -264,22 +264,39 @@ impl ShardState {
         // The packet's decoder has checked the syntax.
         let auth_payload = auth.and_then(|auth| RawValue::from_string(auth).ok());
         let request = ConnectRequest {
-            namespace,
+            namespace: namespace.clone(),
             auth_payload,
             handshake,
         };
         if let Some(state) = ShardStateCell::current() {
             tokio::task::spawn_local(async move {
                 let mut connecting = pin!(run_namespace_connect(state.clone(), key, request));
-                let first_poll = poll_fn(|cx| Poll::Ready(connecting.as_mut().poll(cx))).await;
+                // A simple client sends its first event without waiting for the reply.
+                let progress = poll_fn(|cx| match connecting.as_mut().poll(cx) {
+                    Poll::Pending if state.borrow().awaits_only_feeds(key, &namespace) => {
+                        Poll::Pending
+                    }
+                    progress => Poll::Ready(progress),
+                })
+                .await;
                 state
                     .borrow_mut()
                     .run_step_and_flush(|state| state.resume_reading_after_connect(key));
-                if first_poll.is_pending() {
+                if progress.is_pending() {
                     connecting.await;
                 }
             });
         }
+    }
+
+    /// Returns whether a CONNECT without recovery waits for the feeds of its rooms.
+    fn awaits_only_feeds(&self, key: ConnectionKey, namespace: &str) -> bool {
+        let room_index = &self.data_plane.room_index;
+        let index = self
+            .connections
+            .socket_in_namespace(key, namespace, room_index);
+        let socket = index.map(|it| &self.sockets[it]);
+        socket.is_some_and(|it| it.has_recovery_io_in_flight() && !it.has_recovery_record())
     }
 
     /// Applies the decision on a CONNECT. Returns `None` if the client was rejected, deferred or is

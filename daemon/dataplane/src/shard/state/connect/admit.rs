@@ -29,16 +29,15 @@ pub(super) async fn admit_client(
             let recovery = &plane.recovery_service;
             let start =
                 recovery.take_over_or_create_record(&namespace, &admission, recovery_id, offset);
-            match start.await? {
-                RecoveryStartMode::ResumeFromRecord(returning) => {
-                    let handler = &*plane.client_handler;
-                    let start = recovery.recheck_permissions(returning, handler).await?;
-                    recovery
-                        .recheck_room_classes(start, handler, &plane.peers)
-                        .await
-                }
-                start => start,
+            let (mut start, handler) = (start.await?, &*plane.client_handler);
+            if let RecoveryStartMode::ResumeFromRecord(returning) = start {
+                let rechecking = recovery.recheck_room_classes(returning, handler, &plane.peers);
+                start = rechecking.await?;
             }
+            if let RecoveryStartMode::ResumeFromRecord(returning) = start {
+                start = recovery.recheck_permissions(returning, handler).await?;
+            }
+            start
         }
     };
     Ok((admission, start))
