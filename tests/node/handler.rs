@@ -2,6 +2,7 @@
 //! and queueing of work deferred to the control plane.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -51,6 +52,10 @@ struct ScriptedHandler {
     deferred_ack_count: watch::Sender<usize>,
     /// Whether each socket gets a recovery record.
     has_recoverable_rooms: bool,
+    /// Number of sockets that were checked after a reload.
+    checked_socket_count: AtomicUsize,
+    /// Time for which each of those checks blocks its shard, until deferred acks are released.
+    check_duration: Duration,
 }
 
 impl ScriptedHandler {
@@ -90,6 +95,14 @@ impl ApplicationHandler for ScriptedHandler {
             let _ = gate.wait_for(|is_open| *is_open || !is_held).await;
             Ok(AdmittedClient::default())
         })
+    }
+
+    fn on_settings_changed(&self, _: &mut SocketContext<'_>) -> usize {
+        self.checked_socket_count.fetch_add(1, Relaxed);
+        if !*self.deferred_acks_released.borrow() {
+            std::thread::sleep(self.check_duration);
+        }
+        1
     }
 
     fn on_client_event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
@@ -277,6 +290,49 @@ async fn handler_panic_closes_only_its_connection() {
     assert_eq!(next.emit_and_await_reply("echo", json!("new")).await, "new");
     drop((bystander, next));
     embedded.shut_down().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reload_checks_a_client_whose_admission_it_has_overtaken() {
+    let node = EmbeddedNode::start(ScriptedHandler::default(), |_| {}).await;
+    let (mut client, _) = node.open_engine_connection().await;
+    client.send(format!("40{}", json!({"pid": HELD_PID}))).await;
+    eventually("the admission starts", async || {
+        !node.handler.connect_payloads().is_empty()
+    })
+    .await;
+    assert_eq!(node.gateway.node().hub.apply_settings().await, 0);
+    node.set_deferred_acks_released(true);
+    assert!(client.recv_text_skipping_pings().await.starts_with("40{"));
+    let later_client = node.connect_client().await;
+    assert_eq!(node.handler.checked_socket_count.load(Relaxed), 1);
+    drop((client, later_client));
+    node.shut_down().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shard_serves_clients_during_a_reload() {
+    const CLIENT_COUNT: usize = 50;
+    let handler = ScriptedHandler {
+        check_duration: Duration::from_millis(100),
+        ..ScriptedHandler::default()
+    };
+    let node = EmbeddedNode::start(handler, |_| {}).await;
+    let mut clients = Vec::new();
+    for _ in 0..CLIENT_COUNT {
+        clients.push(node.connect_client().await);
+    }
+    let checked_count = || node.handler.checked_socket_count.load(Relaxed);
+    let echo = async {
+        eventually("the checks start", async || checked_count() > 0).await;
+        assert_eq!(clients[0].emit_and_await_reply("echo", json!(1)).await, 1);
+        assert!(checked_count() < CLIENT_COUNT);
+        node.set_deferred_acks_released(true);
+    };
+    let (ended_count, ()) = tokio::join!(node.gateway.node().hub.apply_settings(), echo);
+    assert_eq!(ended_count, CLIENT_COUNT);
+    drop(clients);
+    node.shut_down().await;
 }
 
 /// Checks that a handler that is slow to admit a client does not trigger the connect timeout, which

@@ -42,7 +42,7 @@ async fn reload_applies_origins_limits_and_channels_live() {
     let (status, output) = node.reload_config();
     assert!(status.success(), "{output}");
     let keys = "http.origins, limits.subscriptions_per_user, channels.news";
-    assert_eq!(output, format!("applied: {keys}\n"));
+    assert_eq!(output, format!("applied: {keys}\nmemberships ended: 0\n"));
 
     assert_eq!(fetch_handshake_status(&node).await, 200);
     let joined = client

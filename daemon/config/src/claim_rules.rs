@@ -13,6 +13,16 @@ impl RequiredClaims {
         self.0.is_empty()
     }
 
+    /// Returns requirements that no login meets, and that no settings file can express.
+    pub(super) fn impossible() -> Self {
+        Self([(String::new(), Vec::new())].into())
+    }
+
+    /// Returns whether no login meets the requirements.
+    pub(super) fn is_impossible(&self) -> bool {
+        self.0.values().any(Vec::is_empty)
+    }
+
     /// Returns whether every login that meets these requirements also meets `other`.
     pub(super) fn implies(&self, other: &Self) -> bool {
         other.0.iter().all(|(name, allowed)| {

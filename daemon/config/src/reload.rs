@@ -1,8 +1,9 @@
 //! PURE: decides which configuration changes apply at runtime and which need a restart.
 //!
 //! Certificates, origins, secrets and most limits are reloadable. Channels are too, unless the
-//! guarantees of an existing room would change. MongoDB settings are not, because cached sessions
-//! and open change streams depend on the connection.
+//! guarantees of an existing room would change; a deleted one is then closed until the restart.
+//! MongoDB settings are not, because cached sessions and open change streams depend on the
+//! connection.
 
 mod dependencies;
 
@@ -51,6 +52,11 @@ impl ReloadPlan {
             // The hook that replaces this setting starts only with the restart.
             new.open |= check::needs_open(running, &name, &new);
             config.channels.insert(name, new);
+        }
+        for (name, channel) in &mut config.channels {
+            if dependencies::is_deleted_with_its_rooms(running, requested, name) {
+                channel.close();
+            }
         }
         if dependencies::must_origins_wait(running, &config, requested) {
             config.http.origins.clone_from(&running.http.origins);
@@ -273,7 +279,7 @@ proxy_protocol = true
             applied(&format!("{a}window = '9s'\n{b}")),
             (names(&["a"]), vec![])
         );
-        assert_eq!(applied(b), (vec![], names(&["a"])));
+        assert_eq!(applied(b), (names(&["a"]), names(&["a"])));
         assert_eq!(applied(&format!("{live}{b}")), (vec![], names(&["a"])));
         assert_eq!(
             applied(&format!("{a}{renamed_room}")),
@@ -285,11 +291,35 @@ proxy_protocol = true
     fn adding_a_channel_that_a_hook_follows_needs_restart() {
         let running = "hooks = [{ url = 'http://a/', secret = '0123456789abcdef', \
                        events = ['room-occupied:*', 'room-empty:*'] }]\n\
-                       channels.a = { rooms = ['a'] }\n";
-        let requested = format!("{running}channels.b = {{ rooms = ['b'] }}\n");
+                       channels.a = { rooms = ['a'], class = 'live' }\n";
+        let requested = format!("{running}channels.b = {{ rooms = ['b'], class = 'live' }}\n");
         let needs_restart = (vec![], vec!["channels.b".to_owned()]);
         assert_eq!(plan_reload(running, &requested), needs_restart);
-        assert_eq!(plan_reload(&requested, running), needs_restart);
+        let is_closed = (needs_restart.1.clone(), needs_restart.1);
+        assert_eq!(plan_reload(&requested, running), is_closed);
+    }
+
+    #[test]
+    fn deleted_channel_is_closed_unless_another_one_gets_its_rooms() {
+        let reload = |running: &Config, text: &str| {
+            let plan = ReloadPlan::between(running, &parse_config(text)).unwrap();
+            (plan.config, plan.applied_settings)
+        };
+        let other = "channels.b = { rooms = ['b'], class = 'live' }\n";
+        let both = format!(
+            "{other}channels.a = {{ rooms = ['a'], class = 'recoverable', guests = true }}"
+        );
+        let running = parse_config(&both);
+
+        let (closed, _) = reload(&running, other);
+        let channel = &closed.channels["a"];
+        assert!(channel.is_closed() && !channel.guests && !closed.channels["b"].is_closed());
+        assert_eq!(channel.class, DeliveryClass::Recoverable);
+        assert!(reload(&closed, other).1.is_empty());
+        assert_eq!(reload(&closed, &both).0.channels, running.channels);
+
+        let renamed = both.replace("channels.a", "channels.c");
+        assert_eq!(reload(&running, &renamed).0.channels, running.channels);
     }
 
     #[test]

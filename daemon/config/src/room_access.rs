@@ -14,7 +14,9 @@ mod sample;
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::LazyLock};
 
-use super::{Channel, Hook, HookEvent, ParamRule, RoomTemplate, USER_TEMPLATE_VARIABLE};
+use super::{
+    Channel, Hook, HookEvent, ParamRule, RequiredClaims, RoomTemplate, USER_TEMPLATE_VARIABLE,
+};
 
 pub(super) use leaks::check_leaks;
 
@@ -80,6 +82,16 @@ impl Channel {
             && self.require.first_unmet(applicant.has_claim).is_none()
     }
 
+    /// Makes the channel admit nobody. Its rooms keep their class and presence.
+    pub(super) fn close(&mut self) {
+        (self.require, self.guests) = (RequiredClaims::impossible(), false);
+    }
+
+    /// Returns whether a reload has deleted the channel, which remains only for its rooms' guarantees.
+    pub fn is_closed(&self) -> bool {
+        self.require.is_impossible()
+    }
+
     /// Returns whether a variable of `template` takes its value from a claim.
     pub(super) fn has_claim_variable(&self, template: &RoomTemplate) -> bool {
         let mut rules = template
@@ -100,23 +112,17 @@ impl Approval<'_> {
 }
 
 impl<'a> AccessRules<'a> {
-    /// Returns whether the applicant may be in `room`. A room that belongs to no channel is not
-    /// restricted.
+    /// Returns whether the applicant may be in `room`. A room that no subscription can name is not
+    /// restricted, unless a channel gave it out: that channel is gone, or has become stricter.
     pub fn permits(self, applicant: Applicant<'_>, approval: Approval<'_>, room: &'a str) -> bool {
-        self.decide(self.patterns(), applicant, approval, room)
-            .is_ok_and(|has_reading| has_reading || !self.was_granted(approval, room))
-    }
-
-    /// Returns whether a channel gave out `room`. If no subscription can name the room, its rules have
-    /// become stricter since, and nothing would check the member's claims any more.
-    fn was_granted(self, approval: Approval<'_>, room: &str) -> bool {
-        let Approval::Channels(names) = approval else {
-            return false;
+        let was_granted = matches!(approval, Approval::Channels([_, ..]));
+        // A backend's members outlast a deleted channel, whether it is gone or only closed.
+        let is_ignored = |pattern: &Pattern<'_>| {
+            matches!(approval, Approval::All) && pattern.channel.is_some_and(|it| it.1.is_closed())
         };
-        let channels = names.iter().filter_map(|name| self.channels.get(name));
-        channels
-            .flat_map(|channel| &channel.rooms)
-            .any(|template| template.matches(room))
+        let patterns = self.patterns().filter(|it| !is_ignored(it));
+        self.decide(patterns, applicant, approval, room)
+            .is_ok_and(|has_reading| has_reading || !was_granted)
     }
 
     /// Returns whether a member of `room` has the rights of one channel there.

@@ -169,6 +169,12 @@ pub trait ApplicationHandler: Send + Sync + 'static {
     /// Called when the session of a socket has got other claims.
     fn on_claims_changed(&self, _socket: &mut SocketContext<'_>) {}
 
+    /// Called for each socket after a reload, even before its CONNECT is answered. Returns the number
+    /// of memberships that its effects end.
+    fn on_settings_changed(&self, _socket: &mut SocketContext<'_>) -> usize {
+        0
+    }
+
     /// Called when a socket's login is due to be checked again.
     fn on_login_recheck_due(&self, _socket: &mut SocketContext<'_>) {}
 

@@ -36,7 +36,7 @@ pub mod event;
 pub mod metrics;
 pub mod quorum;
 pub(crate) mod reader;
-mod recheck;
+pub(crate) mod recheck;
 pub mod reconnect_allowance;
 pub mod record;
 pub(crate) mod replay;

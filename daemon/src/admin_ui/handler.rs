@@ -230,6 +230,13 @@ impl ApplicationHandler for AdminUiHandler {
         self.inner_handler.on_claims_changed(context);
     }
 
+    fn on_settings_changed(&self, context: &mut SocketContext<'_>) -> usize {
+        match self.is_admin_namespace(context.socket.namespace) {
+            true => 0,
+            false => self.inner_handler.on_settings_changed(context),
+        }
+    }
+
     fn on_login_recheck_due(&self, context: &mut SocketContext<'_>) {
         self.inner_handler.on_login_recheck_due(context);
     }

@@ -40,12 +40,6 @@ impl ChannelHandler {
         authenticated: Result<AdmittedClient, AuthError>,
     ) -> Result<AdmittedClient, ConnectError> {
         let namespace = &*request.namespace;
-        let admits_guests = || {
-            let channels = self.channels.load();
-            channels
-                .values()
-                .any(|it| it.guests && self.is_channel_in_namespace(it, namespace))
-        };
         match authenticated {
             Ok(mut client) => {
                 let (user, login) = (client.user.as_deref(), client.login.as_deref());
@@ -63,7 +57,7 @@ impl ChannelHandler {
                 Ok(client)
             }
             Err(AuthError::Rejected { .. })
-                if !has_explicit_credentials(request) && admits_guests() =>
+                if !has_explicit_credentials(request) && self.admits_guests(namespace) =>
             {
                 Ok(AdmittedClient {
                     login: Some(Box::new(Login::Guest)),
@@ -72,6 +66,13 @@ impl ChannelHandler {
             }
             Err(error) => Err(to_connect_error(error, request, &self.logins)),
         }
+    }
+
+    fn admits_guests(&self, namespace: &str) -> bool {
+        let channels = self.channels.load();
+        channels
+            .values()
+            .any(|it| it.guests && self.is_channel_in_namespace(it, namespace))
     }
 
     /// Calls `decide` with a namespace's current rules and a client's login. Every decision on a room
@@ -114,6 +115,32 @@ impl ChannelHandler {
     /// Leaves the rooms that the socket's login no longer entitles it to, and returns them.
     pub(super) fn leave_forbidden_rooms(&self, context: &mut SocketContext<'_>) -> Vec<Arc<str>> {
         let socket = context.socket;
+        self.leave_unless_permitted(context, |room| {
+            **room != *BROADCAST_ROOM
+                && !socket.join_log.is_assigned(room)
+                && self.is_channel_room(socket.namespace, room)
+        })
+    }
+
+    /// Ends the subscriptions that reloaded settings forbid, and returns their number. Disconnects a
+    /// guest if its namespace admits none any more.
+    pub(super) fn apply_settings(&self, context: &mut SocketContext<'_>) -> usize {
+        let socket = context.socket;
+        let left = self.leave_unless_permitted(context, |_| false);
+        if socket.login.is_some_and(Login::is_guest) && !self.admits_guests(socket.namespace) {
+            context.push_effect(Effect::EndLogin);
+        }
+        left.len()
+    }
+
+    /// Checks the rooms that channels have granted, and those others that `is_checked` selects. Leaves
+    /// and returns the forbidden ones.
+    fn leave_unless_permitted(
+        &self,
+        context: &mut SocketContext<'_>,
+        is_checked: impl Fn(&Arc<str>) -> bool,
+    ) -> Vec<Arc<str>> {
+        let socket = context.socket;
         let forbidden: Vec<_> = self.with_rules_for(&socket, |rules, applicant| {
             let is_forbidden = |room: &&Arc<str>| {
                 // A pending room is checked against its channel when its snapshot arrives.
@@ -121,9 +148,7 @@ impl ChannelHandler {
                     .join_log
                     .granting_channels(room)
                     .filter(|it| !it.is_empty());
-                ***room != *BROADCAST_ROOM
-                    && !socket.join_log.is_assigned(room)
-                    && self.is_channel_room(socket.namespace, room)
+                (channels.is_some() || is_checked(room))
                     && !rules.permits(applicant, approval_of(channels), room)
             };
             context.rooms.iter().filter(is_forbidden).cloned().collect()
@@ -168,6 +193,12 @@ pub(super) fn check_channel_access(
     socket: &SocketView<'_>,
     channel: &Channel,
 ) -> Result<(), EventError> {
+    if channel.is_closed() {
+        return Err(EventError::new(
+            "unknown_event",
+            "the channel no longer exists",
+        ));
+    }
     let user = logged_in_user(socket);
     with_applicant(user, socket.login, |applicant| {
         if channel.admits(applicant) {

@@ -9,14 +9,17 @@ pub(super) fn run(target: &TargetNodeArgs) -> Result<String, CliError> {
 }
 
 fn format_result(report: &ReloadReport) -> String {
-    let applied = match report.applied_settings.join(", ") {
+    let mut text = match report.applied_settings.join(", ") {
         none if none.is_empty() => "no reloadable settings have changed\n".to_owned(),
         keys => format!("applied: {keys}\n"),
     };
-    let mut text = match report.settings_needing_restart.join(", ") {
-        none if none.is_empty() => applied,
-        keys => format!("{applied}requires a restart: {keys}\n"),
-    };
+    if let Some(count) = report.ended_membership_count {
+        text += &format!("memberships ended: {count}\n");
+    }
+    if !report.settings_needing_restart.is_empty() {
+        let keys = report.settings_needing_restart.join(", ");
+        text += &format!("requires a restart: {keys}\n");
+    }
     text.extend(
         report
             .access_warnings
@@ -43,10 +46,10 @@ mod tests {
 
     #[test]
     fn output_lists_applied_settings_and_those_needing_restart() {
-        let response = json!({"applied": ["http.origins", "channels.a"], "restart": ["node.name"]});
+        let response = json!({"applied": ["http.origins", "channels.a"], "restart": ["node.name"], "endedMemberships": 2});
         assert_eq!(
             format_result(&admin::parse_response(&response).unwrap()),
-            "applied: http.origins, channels.a\nrequires a restart: node.name\n"
+            "applied: http.origins, channels.a\nmemberships ended: 2\nrequires a restart: node.name\n"
         );
         let nothing = json!({"applied": [], "restart": []});
         assert_eq!(

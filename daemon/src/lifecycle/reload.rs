@@ -1,7 +1,7 @@
 //! Configuration reload on SIGHUP or `tidings reload`.
 //!
 //! The new configuration is fully loaded and validated before any of it is applied, so a failed
-//! reload changes nothing.
+//! reload changes nothing. A successful one returns once every subscriber meets the new channels.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -136,9 +136,14 @@ impl ConfigReloader {
             Ok(ReloadReport {
                 applied_settings,
                 settings_needing_restart,
+                ended_membership_count,
                 ..
             }) => {
-                tracing::info!(applied = ?applied_settings, "reloaded");
+                tracing::info!(
+                    applied = ?applied_settings,
+                    ended_memberships = *ended_membership_count,
+                    "reloaded"
+                );
                 if !settings_needing_restart.is_empty() {
                     tracing::warn!(
                         restart = ?settings_needing_restart,
@@ -159,7 +164,11 @@ impl ConfigReloader {
     async fn reload(&mut self) -> Result<ReloadReport, ReloadError> {
         let prepared = tokio::time::timeout(RELOAD_TIMEOUT, self.prepare_reload());
         let prepared = prepared.await.map_err(|_| ReloadError::Timeout)??;
-        let report = self.commit_reload(prepared);
+        let have_channels_changed = prepared.plan.config.channels != self.running_config.channels;
+        let mut report = self.commit_reload(prepared);
+        if have_channels_changed {
+            report.ended_membership_count = Some(self.node.hub.apply_settings().await);
+        }
         let (recovery, handler) = (&self.node.recovery_service, &*self.node.client_handler);
         recovery.event_log().refresh_room_limits();
         if let Err(error) = recovery.record_room_classes(handler, now_ms()).await {
@@ -251,6 +260,7 @@ impl ConfigReloader {
         ReloadReport {
             applied_settings,
             settings_needing_restart,
+            ended_membership_count: None,
             access_warnings: self.running_config.access_warnings(),
         }
     }

@@ -1,5 +1,5 @@
 // PURE: the rooms that a client has, and what granted them.
-import { BACKEND, mayRead } from "./rules.mjs";
+import { BACKEND, fits, mayRead } from "./rules.mjs";
 
 export class Memberships {
   #grants = new Map();
@@ -44,8 +44,21 @@ export class Memberships {
 
   recheck(settings, login) {
     for (const [room, grants] of this.#grants) {
-      if (mayRead(settings, login, room, grants)) this.#assigned.delete(room);
+      if (mayStay(settings, login, room, grants)) this.#assigned.delete(room);
       else if (!this.#assigned.has(room)) this.leave(room);
     }
   }
+
+  /** Applies a reload, which spares the rooms that a backend gave. */
+  reload(settings, login) {
+    for (const [room, grants] of this.#grants) {
+      if (!grants.includes(BACKEND) && !mayStay(settings, login, room, grants)) this.leave(room);
+    }
+  }
+}
+
+/** Only a backend's members stay in a room without a channel. */
+function mayStay(settings, login, room, grants) {
+  const hasGrantor = grants.includes(BACKEND) || settings.channels.some((it) => fits(it, room));
+  return hasGrantor && mayRead(settings, login, room, grants);
 }

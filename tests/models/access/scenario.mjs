@@ -87,6 +87,7 @@ export class Scenario {
       const drawRequests = (channel) => Array.from({ length: RELOAD_SAMPLES }, () => this.generator.drawRequest(channel));
       const requests = this.running.channels.flatMap(drawRequests);
       for (const { login } of this.clients) checkNothingOpened(this, login, requests);
+      for (const { isOnline, memberships, login } of this.clients) if (isOnline) memberships.reload(this.running, login);
     });
   }
 

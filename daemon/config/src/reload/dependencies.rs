@@ -3,7 +3,7 @@
 //! **Invariant:** a reload opens nothing that both the old and the new settings keep closed.
 
 use super::{super::HookEvent, changed_channels, is_channel_change_reloadable};
-use crate::{Channel, Config, RoomTemplate};
+use crate::{Channel, Config, RoomSet, RoomTemplate};
 
 /// Returns the names of the channels whose change, addition or removal can apply now.
 pub(super) fn applicable_channel_changes(running: &Config, requested: &Config) -> Vec<String> {
@@ -13,7 +13,9 @@ pub(super) fn applicable_channel_changes(running: &Config, requested: &Config) -
         let [old, new] = versions(name);
         // The hooks follow the channels that the node has started with.
         let is_followed = old.xor(new).is_some_and(|it| running.reports_on(name, it));
-        is_channel_change_reloadable(old, new) && !is_followed
+        is_channel_change_reloadable(old, new)
+            && !is_followed
+            && !changes_implicit_rooms(running, name, new)
     });
     let channels = requested.channels.iter();
     let with_other_guards =
@@ -34,6 +36,28 @@ pub(super) fn applicable_channel_changes(running: &Config, requested: &Config) -
         waiting.extend(applicable.extract_if(.., is_dependent));
     }
     applicable
+}
+
+/// Returns whether replacing a channel with `new` changes the class of broadcasts or users' rooms.
+/// Changes that each keep it do so together too, because a reload deletes no recoverable channel.
+fn changes_implicit_rooms(running: &Config, name: &str, new: Option<&Channel>) -> bool {
+    let mut channels = running.channels.clone();
+    let old = match new {
+        Some(new) => channels.insert(name.to_owned(), new.clone()),
+        None => channels.remove(name),
+    };
+    new.or(old.as_ref()).is_some_and(|it| {
+        let namespace = &it.namespace;
+        RoomSet::implicit(&running.channels, namespace) != RoomSet::implicit(&channels, namespace)
+    })
+}
+
+/// Returns whether a running channel was deleted, and no remaining one has any of its rooms.
+pub(super) fn is_deleted_with_its_rooms(running: &Config, requested: &Config, name: &str) -> bool {
+    let versions = |name: &String| [running, requested].map(|it| it.channels.get(name));
+    let mut remaining = requested.channels.keys().flat_map(versions).flatten();
+    !requested.channels.contains_key(name)
+        && !remaining.any(|other| share_rooms(&running.channels[name], other))
 }
 
 /// Returns whether new origins could use logins or rooms that only a restart closes. `applied` has the
@@ -146,12 +170,12 @@ mod tests {
 
     use crate::{Config, ReloadPlan};
 
-    const STAFF: &str =
-        "channels.a = { rooms = ['a:{id}'], open = true, require.role = 'staff' }\n";
-    const OPEN: &str = "channels.a = { rooms = ['a:{id}'], open = true }\n";
-    const NESTED: &str =
-        "channels.b = { rooms = ['a:{id}:b'], open = true, require.role = 'staff' }\n";
-    const OTHER: &str = "channels.c = { rooms = ['c'] }\n";
+    const STAFF: &str = "channels.a = { rooms = ['a:{id}'], class = 'live', open = true, \
+                         require.role = 'staff' }\n";
+    const OPEN: &str = "channels.a = { rooms = ['a:{id}'], class = 'live', open = true }\n";
+    const NESTED: &str = "channels.b = { rooms = ['a:{id}:b'], class = 'live', open = true, \
+                          require.role = 'staff' }\n";
+    const OTHER: &str = "channels.c = { rooms = ['c'], class = 'live' }\n";
     const NO_LOGIN: &str = "auth.mode = 'none'\n";
 
     fn hook(event: &str) -> String {
@@ -193,6 +217,17 @@ mod tests {
     fn channel_waits_for_one_that_shares_its_rooms() {
         assert_eq!(applied(&[STAFF], &[OPEN, NESTED, &hook("subscribe:b")]), "");
         assert_eq!(applied(&[OPEN, NESTED], &[&OPEN.replace("a:", "new:")]), "");
+    }
+
+    #[test]
+    fn channel_waits_if_it_changes_the_class_of_implicit_rooms() {
+        let log = "channels.log = { rooms = ['log'], class = 'recoverable' }\n";
+        let own = "channels.own = { rooms = ['user:{user}'], class = 'live' }\n";
+        assert_eq!(applied(&[OTHER], &[OTHER, log]), "");
+        assert_eq!(applied(&[log], &[log, own]), "");
+        assert_eq!(applied(&[OTHER], &[OTHER, log, own]), "channels.own");
+        let second = log.replace("log", "more");
+        assert_eq!(applied(&[log], &[log, &second]), "channels.more");
     }
 
     #[test]

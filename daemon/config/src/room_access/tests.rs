@@ -90,6 +90,14 @@ fn permits(config: &Config, login: &str, room: &str) -> bool {
 }
 
 #[test]
+fn room_of_a_deleted_channel_needs_another_channel() {
+    let config = load(&channels_of(&["chat:{id}"])).unwrap();
+    assert!(!permits(&config, "ann +deleted", "audit"));
+    assert!(permits(&config, "ann +deleted", "chat:1"));
+    assert!(permits(&config, "ann", "audit"));
+}
+
+#[test]
 fn members_cannot_send_the_nodes_events() {
     for (event, is_reserved) in [
         ("rooms:lost", true),

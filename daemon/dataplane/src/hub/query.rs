@@ -27,6 +27,16 @@ impl Hub {
             .await;
     }
 
+    /// Applies reloaded settings to all sockets. Returns the number of memberships that have ended.
+    pub async fn apply_settings(&self) -> usize {
+        let mut ended_count = 0;
+        for task in self.query_shards(ShardState::start_applying_settings).await {
+            // A task is cancelled only when its shard stops.
+            ended_count += task.await.unwrap_or_default();
+        }
+        ended_count
+    }
+
     /// Calls `decide` as a handler for each connected socket of a namespace.
     pub async fn call_for_each_socket(
         &self,

@@ -24,6 +24,7 @@
 //! | `eviction` | taking rooms from a socket, and telling its client |
 //! | `disconnect` | disconnects that a backend or a logout causes |
 //! | `sessions`, `logins` | the end, renewal and expiry of sessions and of other logins |
+//! | `reload` | applies new settings to the sockets |
 //! | `query` | queries and actions of operators and the Admin UI |
 //! | `control_plane` | jobs that must not block the shard |
 //! | `cell` | access to the state from the shard's tasks |
@@ -50,6 +51,7 @@ mod output;
 mod query;
 mod records;
 mod refusal;
+mod reload;
 mod sessions;
 
 use std::{
@@ -104,6 +106,8 @@ pub struct ShardState {
     pub(super) job_backlog: JobBacklog,
     pub(super) timers: Timers,
     pub(super) loop_status: EventLoopStatus,
+    /// Tells a CONNECT whether the settings have changed during its admission.
+    reload_count: u32,
 }
 
 impl ShardState {
@@ -134,6 +138,7 @@ impl ShardState {
             admin_reporter: AdminReporter::default(),
             timers: Timers::default(),
             loop_status: EventLoopStatus::new(wake),
+            reload_count: 0,
         }
     }
 

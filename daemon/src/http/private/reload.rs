@@ -16,6 +16,9 @@ pub(crate) struct ReloadReport {
     /// Changed settings that need a restart.
     #[serde(rename = "restart")]
     pub(crate) settings_needing_restart: Vec<String>,
+    /// Number of memberships that the new channels have ended. Absent if no channel has changed.
+    #[serde(rename = "endedMemberships", skip_serializing_if = "Option::is_none")]
+    pub(crate) ended_membership_count: Option<usize>,
     /// Warnings about the access that the channels now grant.
     #[serde(rename = "warnings", skip_serializing_if = "Vec::is_empty")]
     pub(crate) access_warnings: Vec<String>,

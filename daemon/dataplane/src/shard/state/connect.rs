@@ -57,6 +57,7 @@ async fn run_namespace_connect(
     request: ConnectRequest,
 ) -> Option<()> {
     let namespace = request.namespace.clone();
+    let reload_count = state.borrow().reload_count;
     let keeps_auth = state
         .borrow()
         .data_plane
@@ -94,6 +95,9 @@ async fn run_namespace_connect(
         let (socket, mut returning) = state
             .borrow_mut()
             .create_socket(connection, entered, admission, start)?;
+        state
+            .borrow_mut()
+            .apply_missed_reload(socket, reload_count)?;
         let _room_reservation = returning.as_mut().and_then(|it| it.room_reservation.take());
         let missed = match returning {
             None => {

@@ -17,6 +17,7 @@ use super::ShardState;
 use crate::{
     event::BROADCAST_ROOM,
     login::{LossReason, RequestTicket},
+    recovery::recheck::is_loss_reported,
     shard::{admin::tail, keys::SocketKey, rooms::LossNotice},
 };
 
@@ -106,7 +107,7 @@ impl ShardState {
         tail::report_evicted(socket, rooms, reason);
         let handler = self.data_plane.client_handler.clone();
         let mut reported = rooms.to_vec();
-        reported.retain(|room| handler.reports_room_loss(&socket.namespace_name, room));
+        reported.retain(|room| is_loss_reported(&*handler, &socket.namespace_name, room, reason));
         if socket.has_recovery_record() || !socket.is_connected() {
             for room in &reported {
                 socket.join_log.record_loss(room.clone(), reason, now_ms());
