@@ -13,6 +13,7 @@ pub mod feed;
 mod latest_leaves;
 pub mod linked_servers;
 mod local_node;
+mod members;
 pub(crate) mod missed_actions;
 mod namespace_events;
 pub mod order;

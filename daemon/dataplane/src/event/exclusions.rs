@@ -12,6 +12,8 @@ pub(crate) struct ExcludedRooms {
     pub(crate) except: Vec<Arc<str>>,
     /// Rooms whose members get the event from another part of the emit.
     pub(crate) served: Vec<Arc<str>>,
+    /// A room whose members alone may get the event. Only for a live emit that stays on this node.
+    pub(crate) required: Option<Arc<str>>,
 }
 
 /// The exclusions of one part of an emit. Each part skips the rooms of the parts before it, so they
@@ -38,6 +40,11 @@ impl Exclusions {
             .map_or(&[], |it| &it.served[..self.served_count as usize])
     }
 
+    /// Returns the room that a recipient must also be in.
+    pub(crate) fn required(&self) -> Option<&Arc<str>> {
+        self.rooms.as_ref()?.required.as_ref()
+    }
+
     /// Iterates over the rooms whose members are skipped even if they want a copy from each room.
     pub(crate) fn unconditional(&self) -> impl Iterator<Item = &Arc<str>> {
         self.except().iter().chain(self.server_delivery_room())
@@ -52,7 +59,10 @@ impl Exclusions {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.except().is_empty() && self.served_count == 0 && !self.skips_server_delivery
+        let skips_nobody = |it: &Arc<ExcludedRooms>| it.except.is_empty() && it.required.is_none();
+        self.rooms.as_ref().is_none_or(skips_nobody)
+            && self.served_count == 0
+            && !self.skips_server_delivery
     }
 
     /// Returns whether a socket gets the emit. `is_served_by` tells whether another room gives it
@@ -64,6 +74,7 @@ impl Exclusions {
     ) -> bool {
         !self.unconditional().any(|room| is_member(room))
             && !self.served().iter().any(|room| is_served_by(room))
+            && self.required().is_none_or(|room| is_member(room))
     }
 
     /// Returns the exclusions of the part that follows `served_count` of the emit's rooms.
@@ -89,6 +100,7 @@ impl Exclusions {
         let rooms = ExcludedRooms {
             except: self.except().to_vec(),
             served: more,
+            required: self.required().cloned(),
         };
         Self {
             skips_server_delivery: self.skips_server_delivery,
@@ -104,7 +116,8 @@ impl Exclusions {
 
 impl From<ExcludedRooms> for Exclusions {
     fn from(rooms: ExcludedRooms) -> Self {
-        let is_empty = rooms.except.is_empty() && rooms.served.is_empty();
+        let is_empty =
+            rooms.except.is_empty() && rooms.served.is_empty() && rooms.required.is_none();
         Self {
             served_count: rooms.served.len() as u32,
             rooms: (!is_empty).then(|| Arc::new(rooms)),
@@ -128,7 +141,7 @@ impl ExcludedRooms {
         };
         Self {
             except,
-            served: Vec::new(),
+            ..Self::default()
         }
     }
 }
@@ -139,7 +152,7 @@ impl Exclusions {
         let except = except.iter().map(|room| Arc::from(*room)).collect();
         ExcludedRooms {
             except,
-            served: Vec::new(),
+            ..ExcludedRooms::default()
         }
         .into()
     }

@@ -73,6 +73,9 @@ impl RecipientSelector {
                 }
             }
         }
+        if let Some(room) = exclusions.required() {
+            selected.retain(|index| rooms.has_member(emit.namespace_id, room, *index));
+        }
         selected
     }
 
@@ -94,7 +97,7 @@ impl RecipientSelector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::event::{DeliveryMode, Event, Exclusions};
+    use crate::event::{DeliveryMode, Event, ExcludedRooms, Exclusions};
 
     /// Selects among socket 0 in room `a`, socket 1 in `a` and `b`, and socket 2 in `c`. Socket 3
     /// has the ids `id` and `other id`, and socket 0 is also in the room `other id`.
@@ -135,6 +138,23 @@ mod tests {
             select_recipient_sockets(selector, &["other id"], &[]),
             [0, 3]
         );
+    }
+
+    #[test]
+    fn socket_outside_the_required_room_is_skipped() {
+        let mut rooms = Rooms::default();
+        rooms.join(0, &"doc".into(), 1);
+        let mut emit = EncodedEmit::for_test(&Event::for_test("e", &[]), "0", DeliveryMode::Live);
+        emit.exclusions = Exclusions::from(ExcludedRooms {
+            required: Some("doc".into()),
+            ..ExcludedRooms::default()
+        });
+        let mut select = |ids: &[&str]| {
+            emit.rooms = ids.iter().map(|id| (*id).into()).collect();
+            RecipientSelector::default().select(&emit, &rooms, 2, |id| id.parse().ok(), |_| false)
+        };
+        assert_eq!(select(&["0", "1"]), [1]);
+        assert!(select(&["0"]).is_empty());
     }
 
     #[test]

@@ -59,7 +59,9 @@ impl Member<'_> {
 
     /// Returns whether an emit that was held back may be released to the socket.
     pub(in crate::shard) fn may_read(self, emit: &EncodedEmit) -> bool {
+        let required = emit.exclusions.required();
         emit.rooms.iter().any(|room| self.is_granted(room))
+            && required.is_none_or(|room| self.is_granted(room))
     }
 
     /// Returns whether a delivery of `emit` to its rooms would now select the socket.

@@ -77,8 +77,15 @@ pub(super) async fn run_presence_notifier(local: &LocalNode) {
         let changed = presence.cluster_view_changed.notified();
         match next {
             Ok(event) => {
-                let emit = Emit::from(to_emit_request(event)).written_by_clients();
-                if let Err(error) = local.hub.emit(local, emit).await {
+                let emit = Emit::from(to_emit_request(&event)).written_by_clients();
+                let result = match event {
+                    // A list goes to sockets, which may have left the room since they joined it.
+                    PresenceEvent::CurrentUsers { room, .. } => {
+                        local.hub.emit_to_members(local, emit, room).await
+                    }
+                    _ => local.hub.emit(local, emit).await.map(drop),
+                };
+                if let Err(error) = result {
                     tracing::debug!(%error, "failed to emit a presence event");
                 }
             }
@@ -90,8 +97,8 @@ pub(super) async fn run_presence_notifier(local: &LocalNode) {
     }
 }
 
-fn to_emit_request(event: PresenceEvent) -> EmitRequest {
-    match &event {
+fn to_emit_request(event: &PresenceEvent) -> EmitRequest {
+    match event {
         PresenceEvent::UserJoined(who) => user_change("presence:join", who, who.claims.as_json()),
         PresenceEvent::UserLeft(who) => user_change("presence:leave", who, None),
         PresenceEvent::Update {
