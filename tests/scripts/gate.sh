@@ -114,6 +114,6 @@ run_faults() {
     start_step 'tests in namespaces' \
         tests/isolate "${behaviour_tests[@]}" --test-threads "$threads" "${namespace_filters[@]}"
     start_step 'scenarios and models in namespaces' run_scripts "$threads" \
-        'tests/models/chaos/run --seeds 5 --seconds 40 --short' tests/models/presence/run \
+        'tests/models/chaos/run --seeds 5 --seconds 40 --short' tests/models/{defaults,presence}/run \
         $(list_scenarios -long +namespaces)
 }

@@ -7,7 +7,8 @@ previous_release=ae2b5725
 long_parts=(
     builds macos simulated-faults simulated-age simulations unit sled-1 sled-2 node trading cluster reconnects
     failover churn balancer rebalance "upgrade-$previous_release" old-versions aged chaos differential differential-redis
-    latency ordering access mobile openapi alerts deploy recipes systemd change-streams mongo-sessions portfolio rails
+    latency ordering access defaults mobile openapi alerts deploy recipes systemd change-streams mongo-sessions
+    portfolio rails
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
@@ -87,6 +88,7 @@ run_long_steps() {
         chaos) step 'chaos test with 30 seeds' model chaos --seeds 1-30 --seconds 120 ;;
         ordering) step '2,000 programs against the ordering model' model ordering --seeds 1-20 ;;
         access) step '1,000 seeds against the access model' model access --seeds 1-1000 ;;
+        defaults) step '200 seeds with default settings' model defaults --seeds 1-200 ;;
         mobile) step '84 phones on slow links' model mobile --seeds 1-84 ;;
         differential) step '2,000 programs against Socket.IO' model differential --seeds 1-2000 ;;
         differential-redis) step '2,000 programs against Redis' model differential-redis --seeds 1-2000 ;;
