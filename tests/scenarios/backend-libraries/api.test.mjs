@@ -36,15 +36,6 @@ for (const backend of API_BACKENDS) {
     assert.deepEqual(await read(), []);
   });
 
-  test("an id of another event throws a conflict, without a retry", async (defer) => {
-    const [proxy, room] = [await startProxy(defer, node), newRoom()];
-    const { id } = await api.emit(note(room, 1));
-    await assert.rejects(backend.api(proxy.url).emit(note(room, 2, { id })), { code: "conflict", status: 409, id });
-    const { results } = await errorOf(backend.api(proxy.url).emitBatch([note(room, 3, { id }), note(room, 4)]));
-    assert.deepEqual([results[0].code, results[1].kept, proxy.bodies.length], ["conflict", true, 2]);
-    assert.deepEqual(await storedNotes(node, room), [1, 4]);
-  });
-
   test("a rejected call throws the node's code, without a retry", async (defer) => {
     const proxy = await startProxy(defer, node);
     const rejected = { name: "ApiError", code: "invalid_params", status: 400, maybeApplied: false };

@@ -1,12 +1,23 @@
-// An emitter's event, and the chat example's message, whose id the node knows with other content.
+// A library's emit, and the chat example's message, whose id the node knows with other content.
 import assert from "node:assert/strict";
 import { start } from "../../../docs/examples/chat/backend.mjs";
 import { check, runChecks } from "../../clients/lib/check.mjs";
 import { API_KEY, atExit, startNode } from "../../clients/lib/node.mjs";
-import { LANGUAGES, library } from "./backends.mjs";
-import { CONFIG, newRoom, note, startProxy, storedNotes } from "./support.mjs";
+import { API_BACKENDS, LANGUAGES, library } from "./backends.mjs";
+import { CONFIG, errorOf, newRoom, note, startProxy, storedNotes } from "./support.mjs";
 
 const node = await startNode(atExit, CONFIG);
+
+for (const backend of API_BACKENDS) {
+  check(`${backend.name}: an id of another event throws a conflict, without a retry`, async (defer) => {
+    const [proxy, room] = [await startProxy(defer, node), newRoom()];
+    const { id } = await backend.api(node.privateUrl).emit(note(room, 1));
+    await assert.rejects(backend.api(proxy.url).emit(note(room, 2, { id })), { code: "conflict", status: 409, id });
+    const { results } = await errorOf(backend.api(proxy.url).emitBatch([note(room, 3, { id }), note(room, 4)]));
+    assert.deepEqual([results[0].code, results[1].kept, proxy.bodies.length], ["conflict", true, 2]);
+    assert.deepEqual(await storedNotes(node, room), [1, 4]);
+  });
+}
 
 for (const backend of LANGUAGES) {
   check(`${backend.name}: an emitter reports a conflict, without a retry`, async (defer) => {

@@ -49,6 +49,7 @@ check("an emit to two rooms is stored once, wherever it is retried", async (defe
 
 check("an id of another event is stored nowhere, and only a new node calls it a conflict", async (defer) => {
   const [node, old, other] = await startMixedCluster(defer);
+  await until("the new node has taken its slots back", async () => (await node.metric("history_owned_slots")) > 64, 60_000, 200);
   const emitAll = (at, data) => Promise.all(range(24).map(async (nth) => {
     const send = () => at.request("POST", "/api/v1/emit", { room: `chat:${nth}`, event: "note", data, id: `id-${nth}` });
     return (await until("the slot has an owner", () => send().then((it) => it.status !== 503 && it), SETTLE_MS)).status;
