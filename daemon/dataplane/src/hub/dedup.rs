@@ -48,7 +48,7 @@ pub(crate) enum EmitOrigin {
     Peer,
 }
 
-/// What is known of a dedup key.
+/// The state of a dedup key.
 #[derive(Debug, Default)]
 struct KnownEmit {
     /// `None` until the emit is delivered.

@@ -14,7 +14,7 @@ pub(super) enum BaseLogChoice {
     LogOfNode(NodeId, u64),
     /// The same for a log that ends before the assigned epoch, and needs a loss marker.
     StaleLogOfNode(NodeId, u64),
-    /// The same for a log that may have been rolled back. It needs a marker, but is no known loss.
+    /// A log that may have been rolled back. It needs a loss marker, but is no known loss.
     UnvouchedLogOfNode(NodeId, u64),
     /// An empty log, because no log qualifies.
     Empty {
